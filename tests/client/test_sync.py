@@ -417,6 +417,27 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
             await asyncio.sleep(0.01)
 
 
+def test_the_first_call_runs_only_when_callers_know_the_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise, they could not cancel it."""
+    has_run, start = threading.Event(), threading.Thread.start
+
+    def start_and_stall(thread: threading.Thread) -> None:
+        start(thread)
+        has_run.wait(0.2)
+
+    async def is_known() -> bool:
+        known = background.loop
+        has_run.set()
+        return known is asyncio.get_running_loop()
+
+    monkeypatch.setattr(threading.Thread, "start", start_and_stall)
+    with contextlib.closing(Portal()) as portal:
+        background = portal._background()
+        assert portal.run(is_known())
+
+
 def test_the_background_loop_follows_the_policy_of_the_program() -> None:
     """With uvloop, and without warnings."""
     pytest.importorskip("uvloop")

@@ -292,6 +292,10 @@ class _Background:
             self._serve(loop)
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        # Wait until `_start` has set `loop`: callers need it to cancel their calls.
+        if self._thread is not None:
+            with self._starting:
+                pass
         self._greenlet = _greenlet()
         try:
             self._run(loop)
