@@ -22,8 +22,9 @@ from coterie.api.access import (
 from coterie.api.barriers import EnterBarrier
 from coterie.api.base import Command, Outcome, QueueFull, Refusal
 from coterie.api.batch import Batch, Batched, BatchRefused
+from coterie.api.failures import Failure
 from coterie.api.fifos import CreateFifo
-from coterie.api.jobs import PutJob, ReserveJobs
+from coterie.api.jobs import CancelJob, DeadLetter, PurgeTube, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.levels import RaiseLevel
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLock
 from coterie.api.primitives import COLLECTIONS
@@ -54,6 +55,7 @@ class AccessWalk:
                 SetToken(name, DIGEST, "worker", ("a",), rng.choice((0, 60_000))),
                 DeleteToken(name),
                 SetQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r")), rng.randrange(4)),
+                SetQuota("job-bytes/", rng.randrange(20_000)),
                 DeleteQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r"))),
                 DeleteQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r"))),
             )
@@ -176,3 +178,41 @@ def test_released_locks_do_not_count() -> None:
         assert isinstance(granted, LockGranted)
         drive.one(ReleaseLock(SESSION, f"a{number}", granted.token))
         assert drive.machine.access.quotas.view("locks/a", 0).used == 0
+
+
+def test_a_quota_limits_the_bytes_of_jobs() -> None:
+    """Jobs from before the quota count, and so do those of an atomic batch together."""
+    drive = driven()
+    full = QueueFull('bytes of jobs in tubes whose names begin with "a"', 3_000)
+    one, two = PutJob("a1", b"x" * 600), PutJob("a2", b"x" * 600)
+    drive.one(one)
+    drive.one(PutJob("b", b"x" * 5_000))
+    drive.one(SetQuota("job-bytes/a", 3_000))
+    assert drive.one(Batch((one, two, one), atomic=True)) == BatchRefused(2, full)
+    assert isinstance(drive.one(Batch((one, two), atomic=True)), Batched)
+    assert drive.one(PutJob("a3", b"")) == full
+    assert refusal(drive.one(PutJob("b", b""))) is None
+    drive.one(CancelJob(1))
+    assert refusal(drive.one(two)) is None
+    assert drive.one(two) == full
+    drive.one(DeleteQuota("job-bytes/a"))
+    assert refusal(drive.one(two)) is None
+
+
+def test_the_bytes_of_a_job_move_with_it() -> None:
+    """With its last error, and also in a snapshot."""
+    drive = driven()
+    quotas = ("job-bytes/a", "job-bytes/dead", "job-bytes/")
+
+    def used(machine: Machine) -> list[int]:
+        return [machine.access.quotas.view(name, 0).used for name in quotas]
+
+    for name in quotas:
+        drive.one(SetQuota(name, 10_000))
+    drive.one(PutJob("a", b"x" * 100, dead_letter=DeadLetter(after=1, tube="dead")))
+    assert used(drive.machine) == [500, 0, 500]
+    (job,) = drive.one(ReserveJobs(("a",))).jobs
+    drive.one(ReleaseJob(job.job, job.token, error=Failure("Error", "wrong")))
+    assert used(drive.machine) == used(Machine.load(drive.machine.dump())) == [0, 510, 510]
+    drive.one(PurgeTube("dead"))
+    assert used(drive.machine) == [0, 0, 0]

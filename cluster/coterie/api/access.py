@@ -28,6 +28,12 @@ ROLES_MAX = {2: 10_000}
 TOKENS_MAX = {2: 100_000}
 QUOTAS_MAX = {2: 10_000}
 
+JOB_BYTES: Final = "job-bytes"
+"""The kind of quotas for the size of all jobs in some tubes."""
+
+JOB_OVERHEAD_BYTES = {2: 400}
+"""Added to the size of each job for these quotas: about the memory of a job without a body."""
+
 BUILT_IN_ROLES: Final = {"admin": ("admin *",), "reader": ("read *",)}
 """Roles that exist unless they are set to other rights."""
 
@@ -45,7 +51,7 @@ Objects = Annotated[
     Name,
     Meta(
         description='how their paths begin, such as "rooms/team-a/"; "*/team-a/" limits each kind of '
-        "objects in the same way"
+        'objects in the same way, and "job-bytes/team-a/" the size of all jobs in such tubes'
     ),
 ]
 RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names of roles")]
@@ -121,7 +127,7 @@ class SetQuota(Command, frozen=True, tag=174):
     verb: ClassVar[Verb] = "admin"
 
     objects: Objects
-    limit: Annotated[int, Meta(ge=0, le=2**31, description="maximum number of objects")]
+    limit: Annotated[int, Meta(ge=0, le=2**48, description="maximum number of objects or bytes")]
 
 
 class DeleteQuota(Command, frozen=True, tag=175):
@@ -256,7 +262,7 @@ class TokenPage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class QuotaView(msgspec.Struct, frozen=True):
-    """A quota. `used`: number of such objects; if it is for each kind, of the kind with the most."""
+    """A quota. `used`: number of such objects or bytes; if it is for each kind, of the kind with the most."""
 
     objects: str
     limit: int

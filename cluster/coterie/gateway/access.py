@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from coterie.api.access import (
+    JOB_BYTES,
     OPERATIONS,
     Identity,
     QuotaPage,
@@ -234,7 +235,7 @@ def show_quotas(context: ReadContext, request: ParsedRequest) -> QuotaPage:
 def _set_quota(request: ParsedRequest) -> SetQuota:
     objects = check_name(request.path["objects"], "objects")
     collection, slash, _ = objects.partition("/")
-    known = ("*", *(one for kind, one in COLLECTIONS.items() if kind != "session"))
+    known = ("*", *(one for kind, one in COLLECTIONS.items() if kind != "session"), JOB_BYTES)
     if not slash or collection not in known:
         raise bad_request(
             "objects",

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 from coterie.api.base import Command, Outcome
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
+from coterie.api.jobs import PutJob
 from coterie.api.primitives import COLLECTIONS
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
@@ -89,7 +90,12 @@ class Batches:
         if not core.quotas.names:
             return None
         new: dict[str, dict[str, int]] = {}
+        planned: dict[str, int] = {}
         for at, single in enumerate(command.commands):
+            if isinstance(single, PutJob):
+                refusal = core.quotas.refusal_to_store(single.tube, len(single.body), planned)
+                if refusal is not None:
+                    return BatchRefused(at, refusal)
             if single.texts:
                 collection = next(
                     COLLECTIONS[kind]

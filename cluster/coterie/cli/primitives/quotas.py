@@ -11,7 +11,8 @@ GROUP = PrimitiveCommand(
     aliases=("quota",),
     summary="Limit how many objects can exist with certain names.",
     details='A quota is for "KIND/PREFIX", as in the paths of the HTTP API: rooms/team-a/ for all waiting '
-    "rooms whose names begin with team-a/. With * as the kind, it limits each kind in the same way.",
+    "rooms whose names begin with team-a/. With * as the kind, it limits each kind in the same way. "
+    "job-bytes/team-a/ limits the size of all jobs in such tubes.",
     verbs=derived(
         OPERATIONS,
         Verb(

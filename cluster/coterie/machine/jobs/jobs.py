@@ -448,6 +448,9 @@ class Jobs:
         others = (headroom - 1) * limits.JOB_BODY_BYTES_MAX
         if self.store.bytes + len(command.body) + others > limits.JOB_BYTES_MAX:
             return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        quotas = self._core.quotas
+        if quotas.names and not self._core.is_in_atomic_batch:
+            return quotas.refusal_to_store(command.tube, len(command.body), {})
         return None
 
     def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:

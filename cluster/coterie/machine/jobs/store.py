@@ -165,7 +165,7 @@ class JobStore:
     def add(self, job: Job) -> None:
         """Add a new job, which is not in a queue yet."""
         self.jobs[job.id] = job
-        self.bytes += job.size
+        self._weigh(job, 1)
         if job.has_live_key:
             assert job.key is not None
             if job.tube.keys is None:
@@ -180,11 +180,17 @@ class JobStore:
         else:
             self.end_hold(job)
         del self.jobs[job.id]
-        self.bytes -= job.size
+        self._weigh(job, -1)
         if job.has_live_key:
             self._forget_key(job)
         self.emit(why, job, hold)
         self.tidy(job.tube)
+
+    def _weigh(self, job: Job, sign: int) -> None:
+        """Add the size of a job to the totals, or subtract it."""
+        size = job.size
+        self.bytes += sign * size
+        self.core.quotas.store(job.tube.name, size, sign)
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
@@ -361,10 +367,10 @@ class JobStore:
         if worker is None and session is not None:
             worker = session.name or session.id
         past = job.past
-        self.bytes -= job.size
+        self._weigh(job, -1)
         past.failures += 1
         past.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
-        self.bytes += job.size
+        self._weigh(job, 1)
 
     def give_up(self, job: Job) -> bool:
         """Move a job to its dead letter tube if too many attempts have failed.
@@ -388,7 +394,9 @@ class JobStore:
             self._forget_key(job)
         past.came_from = source.name
         job.dead_letter = None
+        self._weigh(job, -1)
         job.tube = tube = self.tube(letter.tube)
+        self._weigh(job, 1)
         tube.total += 1
         self.emit("dead_lettered", job, came_from=source.name)
         self.make_ready(job)
