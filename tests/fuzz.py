@@ -1,28 +1,111 @@
 """The parsers that read bytes of unknown clients, as targets for the fuzzer atheris (not a dependency).
 
-    python -m tests.fuzz gob FOLDER -max_total_time=600
-
-`data/fuzz.txt` has inputs to start from, one on each line; `test_fuzz.py` runs them.
+`tools/fuzzer.py` runs a target. `test_fuzz.py` replays the inputs that it has found.
 """
 
 from __future__ import annotations
 
 import contextlib
-import sys
+import functools
+import json
+import tempfile
 from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from coterie.fronts.beanstalkd.parser import Parser
+from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.gohttp.queries import BadEscape, unescape
 from coterie.fronts.gohttp.server import HEAD_BYTES_MAX, HEAD_LINES_MAX, GoHeads
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
-from coterie.fronts.postgres import sql, wire
+from coterie.fronts.postgres import sql, values, wire
 from coterie.fronts.sessionlock.errors import SqlError
+from coterie.gateway import rendering, replies
+from coterie.gateway.jwts import JwtIssuers
+from coterie.gateway.passes import Passes, PassInvalid
+from coterie.gateway.principals import ANYBODY, Principals
+from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader
+from coterie.gateway.router import Router
+from coterie.gateway.routes import PathReader, Read, ReadContext, Write
+from coterie.gateway.server import NATIVE_ROUTES
 from coterie.http.browsers import refusal
 from coterie.http.heads import BadHead, HeadReader
+from coterie.machine.machine import Machine
 from coterie.replication.handshake import HandshakeRefused, Listener
+from coterie.wire import commands
 from tests.replication.test_handshake import NONCE_L, admission
 
 HEADS = (HeadReader(), GoHeads(bytes_max=HEAD_BYTES_MAX, fields_max=HEAD_LINES_MAX))
+ROUTER = Router(
+    (
+        route.method,
+        route.path,
+        (route, PathReader(route.path), QueryReader(route.query), BodyReader(route.body)),
+    )
+    for route in NATIVE_ROUTES
+)
+PASSES = Passes([b"key"])
+MACHINE = Machine()
+
+
+def api(data: bytes) -> None:
+    """Parse `METHOD target body`. The log must be able to carry every command that is accepted."""
+    method, target, body, *_ = (*data.split(b" ", 2), b"", b"")
+    path, _, query = target.decode("ascii", "ignore").partition("?")
+    found = ROUTER.find(path).get(method.decode("ascii", "ignore"))
+    if found is None:
+        return
+    route, paths, parameters, bodies = found
+    is_cbor = body >= b"\x80"
+    try:
+        value = bodies.read(body, replies.CBOR if is_cbor else replies.JSON)
+        request = ParsedRequest(paths.read(path), value, parameters.read(query), None, ANYBODY)
+        if isinstance(route, Write):
+            command = route.command(request)
+            if route.seal is not None:
+                command = route.seal(command, "")
+            assert type(commands.decode(commands.encode(command))) is type(command)
+        elif isinstance(route, Read):
+            replies.encode(route.view(ReadContext(MACHINE, 0, PASSES), request), is_cbor)
+    except replies.Problem as problem:
+        rendering.of_problem(problem, is_cbor)
+
+
+def fields(data: bytes) -> None:
+    """Parse the value of a field: credentials, forms and durations of Go, parameters of Postgres."""
+    text = data.decode("latin-1")
+    first, _, rest = data.partition(b"\n")
+    # The fuzzer would hardly find JSON in Base64.
+    token = b".".join(map(jwt.utils.base64url_encode, (first, rest, b"signature"))).decode()
+    for credential in (text, token):
+        with contextlib.suppress(PassInvalid):
+            raise AssertionError(PASSES.read(credential))
+        try:
+            raise AssertionError(_principals().find(MACHINE.access, f"Bearer {credential}"))
+        except replies.Problem as problem:
+            rendering.of_problem(problem, cbor=False)
+    queries.parse(text)
+    queries.atoi(text)
+    queries.clean_path(text)
+    queries.parse_multipart(first.decode("latin-1"), rest)
+    with contextlib.suppress(durations.BadDuration):
+        durations.parse(text, days=True)
+    for oid in (values.INT8, values.INT8S, values.TEXTS, values.JSONB):
+        for is_binary in (False, True):
+            with contextlib.suppress(SqlError):
+                values.decode(data, oid, is_binary=is_binary)
+
+
+@functools.cache
+def _principals() -> Principals:
+    public = ec.generate_private_key(ec.SECP256R1()).public_key()
+    key = jwt.get_algorithm_by_name("ES256").to_jwk(public, as_dict=True)
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "a.json").write_text(json.dumps({"keys": [key]}), encoding="utf-8")
+        issuers = JwtIssuers({"a": "a"}, "coterie", Path(folder))
+    return Principals([b"secret"], is_on=True, issuers=issuers)
 
 
 def http(data: bytes) -> None:
@@ -87,12 +170,6 @@ def peers(data: bytes) -> None:
         listener.receive(data)
 
 
-TARGETS = {target.__name__: target for target in (http, gob, beanstalkd, postgres, peers)}
-
-if __name__ == "__main__":
-    import atheris
-
-    target = TARGETS[sys.argv.pop(1)]
-    atheris.instrument_all()
-    atheris.Setup(sys.argv, target)
-    atheris.Fuzz()
+TARGETS = {
+    target.__name__: target for target in (api, fields, http, gob, beanstalkd, postgres, peers)
+}

@@ -46,7 +46,7 @@ from coterie.replication.snapshots import ForkDumper, SnapshotCorrupt
 from coterie.telemetry import logs
 
 if TYPE_CHECKING:
-    from coterie.gateway.jwts import JwtIssuer
+    from coterie.gateway.jwts import JwtIssuers
 
 # Exit codes, the last three as in sysexits.h: invalid settings; unusable data folder; internal
 # error or failed disk; address not available.
@@ -58,7 +58,7 @@ EXIT_ADDRESS = 71
 _FILES = 65_536
 
 FILES_S = 30.0
-"""Interval between two checks of `secret_file`, `jwt_keys_file` and the `tls_*` files; SIGHUP causes an
+"""Interval between two checks of `secret_file`, `jwt_keys` and the `tls_*` files; SIGHUP causes an
 immediate check."""
 
 CLOCKS_S = 5.0
@@ -152,8 +152,8 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         ssl_server=None if peers is None else peers.server,
         ssl_client=None if peers is None else peers.client,
     )
-    issuer = _jwt_issuer(config)
-    principals = Principals(known.keys, is_on=config.access, issuer=issuer)
+    issuers = _jwt_issuers(config)
+    principals = Principals(known.keys, is_on=config.access, issuers=issuers)
     gateway = Gateway(
         driver.node,
         GatewaySettings(
@@ -223,7 +223,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
             gateway.use_room_keys(_room_keys(config, known))
 
         renewing = loop.create_task(
-            _keep_current(list(certificates.values()), known, issuer, on_secrets, hang_up)
+            _keep_current(list(certificates.values()), known, issuers, on_secrets, hang_up)
         )
         comparing = loop.create_task(_compare_clocks(driver.node.wall_clock, stopping))
         await stopping.wait()
@@ -323,15 +323,15 @@ def _room_keys(config: Config, known: Secrets) -> tuple[bytes, ...]:
     return tuple(map(derived_key, known.keys))
 
 
-def _jwt_issuer(config: Config) -> JwtIssuer | None:
-    if config.jwt_keys_file is None:
+def _jwt_issuers(config: Config) -> JwtIssuers | None:
+    if config.jwt_keys is None:
         return None
     try:
-        from coterie.gateway.jwts import JwtIssuer
+        from coterie.gateway.jwts import JwtIssuers
     except ImportError as error:
         cure = "install them with: pip install 'coterie[jwt]'"
-        raise ConfigError([f"jwt_issuer: needs PyJWT and cryptography; {cure}"]) from error
-    return JwtIssuer(config.jwt_issuer, config.jwt_audience, config.jwt_keys_file)
+        raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {cure}"]) from error
+    return JwtIssuers(config.jwt_issuers, config.jwt_audience, config.jwt_keys)
 
 
 async def _compare_clocks(clock: WallClock, stopping: asyncio.Event) -> None:
@@ -367,7 +367,7 @@ def log_skews(skews_ms: Mapping[str, int], apart: set[str]) -> None:
 async def _keep_current(
     certificates: Sequence[Certificates],
     known: Secrets,
-    issuer: JwtIssuer | None,
+    issuers: JwtIssuers | None,
     on_secrets: Callable[[], None],
     hang_up: asyncio.Event,
 ) -> None:
@@ -394,8 +394,8 @@ async def _keep_current(
         except ConfigError as error:
             log.error("the renewed secrets cannot be used", reason="; ".join(error.problems))
         try:
-            if issuer is not None and issuer.renew():
-                log.info("keys for JWTs loaded", accepted=len(issuer.keys))
+            if issuers is not None and issuers.renew():
+                log.info("keys for JWTs loaded")
         except ConfigError as error:
             log.error("the renewed keys for JWTs cannot be used", reason="; ".join(error.problems))
         for each in certificates:

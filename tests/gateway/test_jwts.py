@@ -11,7 +11,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from coterie.gateway.jwts import JwtIssuer
+from coterie.gateway.jwts import JwtIssuers
 from coterie.gateway.principals import Principals, root_token
 from coterie.node.config import ConfigError
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
@@ -19,13 +19,14 @@ from tests.gateway.conftest import Api, ApiResponse, MakeApi
 SECRET = b"the secret of this cluster"
 ISSUER = "https://issuer.example/realms/main"
 POD = "system:serviceaccount:shop:mailer"
+ROLE = f"main:{POD}"
 
 
 class Provider:
     """An issuer with one key for each algorithm, whose public keys are in a file."""
 
-    def __init__(self, folder: Path) -> None:
-        self.file = folder / "keys.json"
+    def __init__(self, folder: Path, name: str = "main") -> None:
+        self.file = folder / f"{name}.json"
         self.renew()
 
     def renew(self) -> None:
@@ -50,7 +51,7 @@ class Provider:
 class Node:
     """A node that accepts the JWTs of a provider."""
 
-    def __init__(self, api: Api, issuer: JwtIssuer) -> None:
+    def __init__(self, api: Api, issuer: JwtIssuers) -> None:
         self.api = api
         self.issuer = issuer
 
@@ -70,8 +71,8 @@ def provider(tmp_path: Path) -> Provider:
 
 @pytest.fixture
 async def node(make_api: MakeApi, provider: Provider) -> Node:
-    issuer = JwtIssuer(ISSUER, "coterie", provider.file)
-    principals = Principals([SECRET], is_on=True, issuer=issuer)
+    issuer = JwtIssuers({"main": ISSUER}, "coterie", provider.file.parent)
+    principals = Principals([SECRET], is_on=True, issuers=issuer)
     return Node(await make_api(principals=principals), issuer)
 
 
@@ -83,24 +84,24 @@ async def test_the_subject_has_the_role_of_its_name(
     token = provider.sign(algorithm)
     got = await node.call(token)
     assert (got.status, got.code) == (401, "access_token_invalid")
-    assert f'there is no role "{POD}"' in got.body["detail"]
-    await node.set_role(POD, "use locks/mail")
+    assert f'there is no role "{ROLE}"' in got.body["detail"]
+    await node.set_role(ROLE, "use locks/mail")
     assert (await node.call(token)).body == {
-        "principal": POD,
-        "roles": [POD],
+        "principal": ROLE,
+        "roles": [ROLE],
         "rights": ["use locks/mail"],
     }
     session = (await node.call(token, "POST /v1/sessions", {"ttl": "30s"})).body["session"]
     for lock, status in (("mail", 200), ("other", 403)):
         got = await node.call(token, f"POST /v1/locks/{lock}/acquire", {"session": session})
         assert got.status == status
-    assert (await node.call(root_token(SECRET), f"DELETE /v1/roles/{POD}")).status == 204
+    assert (await node.call(root_token(SECRET), f"DELETE /v1/roles/{ROLE}")).status == 204
     assert (await node.call(token)).status == 401
 
 
 async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path: Path) -> None:
     """The response contains the reason."""
-    await node.set_role(POD, "admin *")
+    await node.set_role(ROLE, "admin *")
     (tmp_path / "other").mkdir()
     now = time.time()
     unsigned = jwt.encode({"iss": ISSUER, "sub": POD}, None, "none", {"kid": "RS256"})
@@ -112,15 +113,15 @@ async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path
         (provider.sign(nbf=now + 60), "not yet valid"),
         (provider.sign(aud="other"), "Audience doesn't match"),
         (provider.sign(aud=None), 'missing the "aud" claim'),
-        (provider.sign(iss="https://other.example"), "Invalid issuer"),
-        (provider.sign(iss=None), 'missing the "iss" claim'),
+        (provider.sign(iss="https://other.example"), "Unknown issuer"),
+        (provider.sign(iss=None), "Unknown issuer"),
         (provider.sign(sub=None), 'missing the "sub" claim'),
-        (provider.sign(sub=""), 'no role ""'),
-        (provider.sign(sub="\ud800"), 'no role "?"'),
+        (provider.sign(sub=""), 'no role "main:"'),
+        (provider.sign(sub="\ud800"), 'no role "main:?"'),
         (Provider(tmp_path / "other").sign(), "Signature verification failed"),
         (unsigned, "alg value is not allowed"),
         (symmetric, "alg value is not allowed"),
-        (jwt.encode({}, provider.keys["RS256"], "RS256"), "Unknown key"),
+        (jwt.encode({"iss": ISSUER}, provider.keys["RS256"], "RS256"), "Unknown key"),
         (f"{head}.{claims}x.{signature}", "invalid JWT"),
         (f"{head}.{claims}", "Not enough segments"),
         ("x", "Not enough segments"),
@@ -128,6 +129,23 @@ async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path
         got = await node.call(token)
         assert (got.status, got.code) == (401, "access_token_invalid"), reason
         assert reason in got.body["detail"]
+
+
+async def test_an_issuer_cannot_act_for_the_clients_of_another(
+    make_api: MakeApi, provider: Provider, tmp_path: Path
+) -> None:
+    other = Provider(tmp_path, "other")
+    issuers = JwtIssuers({"main": ISSUER, "other": "https://other.example"}, "coterie", tmp_path)
+    node = Node(
+        await make_api(principals=Principals([SECRET], is_on=True, issuers=issuers)), issuers
+    )
+    await node.set_role(ROLE, "admin *")
+    await node.set_role("other:ann", "read *")
+    assert (await node.call(provider.sign())).body["principal"] == ROLE
+    assert (await node.call(other.sign())).status == 401
+    for subject, status in (("ann", 200), (POD, 401), (ROLE, 401)):
+        token = other.sign(iss="https://other.example", sub=subject)
+        assert (await node.call(token)).status == status
 
 
 async def test_the_built_in_roles_are_not_for_names(node: Node, provider: Provider) -> None:
@@ -140,7 +158,7 @@ async def test_an_accepted_jwt_expires(
     node: Node, provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if the node has cached its principal."""
-    await node.set_role(POD, "read *")
+    await node.set_role(ROLE, "read *")
     monkeypatch.setattr("coterie.gateway.jwts.SKEW_MS_MAX", 0)
     token = provider.sign(exp=int(time.time()) + 2)
     assert (await node.call(token)).status == 200
@@ -151,7 +169,7 @@ async def test_an_accepted_jwt_expires(
 
 async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider) -> None:
     """A file that cannot be used is reported once, and changes nothing."""
-    await node.set_role(POD, "read *")
+    await node.set_role(ROLE, "read *")
     old = provider.sign()
     assert (await node.call(old)).status == 200
     assert not node.issuer.renew()

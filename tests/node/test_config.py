@@ -297,9 +297,16 @@ class TestTogether:
 
     def test_jwts_need_an_issuer_and_its_keys(self) -> None:
         """One without the other has no effect, so it is refused."""
-        for setting in ("jwt_issuer", "jwt_keys_file"):
-            assert "jwt_issuer: needs jwt_keys_file" in problems_of({setting: "x"})
-        assert load(LEAST | {"jwt_issuer": "x", "jwt_keys_file": "y"}, {}).jwt_audience == "coterie"
+        for setting in ("jwt_issuers", "jwt_keys"):
+            assert "jwt_issuers: needs jwt_keys" in problems_of({setting: "a=x"})
+        for issuers, problem in (
+            ("x", 'without "="'),
+            ("a=x,b=x", "twice"),
+            ("a:b=x", '"a:b"'),
+            ("a=", "no URL"),
+        ):
+            assert problem in problems_of({"jwt_issuers": issuers, "jwt_keys": "y"})
+        assert load(LEAST | {"jwt_issuers": "a=x", "jwt_keys": "y"}, {}).jwt_audience == "coterie"
 
     def test_tls_needs_all_three_files(self, tmp_path: Path) -> None:
         """And each file must exist."""

@@ -23,7 +23,7 @@ from coterie.machine.events import Event
 from coterie.node.clock import wall_ms
 
 if TYPE_CHECKING:
-    from coterie.gateway.jwts import JwtIssuer  # It needs libraries that are optional.
+    from coterie.gateway.jwts import JwtIssuers  # It needs libraries that are optional.
 
 KIND_OF: Final = {kind: "jobs" if kind == "tube" else f"{kind}s" for kind in COLLECTIONS}
 """The kinds of objects in rights, by those of the state machine."""
@@ -137,7 +137,7 @@ class Principals:
 
     Args:
         secrets: of the cluster; the root token is derived from each of them. They can change.
-        issuer: its JWTs are accepted as access tokens.
+        issuers: their JWTs are accepted as access tokens.
 
     Attributes:
         is_on: requests need a token, and rights are checked.
@@ -148,11 +148,11 @@ class Principals:
         secrets: Sequence[bytes] = (),
         *,
         is_on: bool = False,
-        issuer: JwtIssuer | None = None,
+        issuers: JwtIssuers | None = None,
     ) -> None:
         self.is_on = is_on
         self._secrets = secrets
-        self._issuer = issuer
+        self._issuers = issuers
         # By the value of the header field, or the names in the certificate, as of a revision of a state.
         self._known: dict[str | tuple[str, ...], Principal] = {}
         self._as_of: tuple[object, ...] = ()
@@ -168,7 +168,7 @@ class Principals:
         Raises:
             Problem: the client is unknown, but access control is on.
         """
-        keys = None if self._issuer is None else self._issuer.keys
+        keys = None if self._issuers is None else self._issuers.revision
         as_of = (access, access.revision, keys, *self._secrets)
         if as_of != self._as_of or len(self._known) >= KNOWN_MAX:
             self._known.clear()
@@ -195,9 +195,9 @@ class Principals:
         scheme, _, token = authorization.strip().partition(" ")
         token = token.strip()
         if scheme.lower() == "bearer":
-            if self._issuer is not None and not token.startswith("ct_"):
+            if self._issuers is not None and not token.startswith("ct_"):
                 try:
-                    name, expires_ms = self._issuer.read(token)
+                    name, expires_ms = self._issuers.read(token)
                 except ValueError as error:
                     raise Problem("access_token_invalid", str(error), headers=_CHALLENGE) from None
                 return _with_role(access, (name,), expires_ms)

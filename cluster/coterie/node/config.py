@@ -159,24 +159,43 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
     raise ValueError("is not a list of host names; use e.g. coterie.example.com, without a port")
 
 
-def parse_peers(raw: object) -> Mapping[str, Address]:
-    """Parse `n2=host:port,n3=host:port`, a list of such items, or a TOML table from node to
-    address.
-    """
-    cure = "use node=host:port, separated by commas"
+def _pairs(raw: object, what: str, cure: str) -> list[tuple[str, object]]:
+    """Parse `name=value,name=value`, a list of such items, or a TOML table."""
     pairs: list[tuple[str, object]] = []
     if isinstance(raw, Mapping):
-        pairs.extend((str(node), address) for node, address in raw.items())
+        pairs.extend((str(name), value) for name, value in raw.items())
     else:
         texts = raw if isinstance(raw, (list, tuple)) else [raw]
         for text in texts:
             if not isinstance(text, str):
-                raise ValueError(f"is not a list of peers; {cure}")
+                raise ValueError(f"is not a list of {what}; {cure}")
             for part in filter(None, (part.strip() for part in text.split(","))):
-                node, equals, at = part.partition("=")
+                name, equals, value = part.partition("=")
                 if not equals:
                     raise ValueError(f'has a part "{part}" without "="; {cure}')
-                pairs.append((node.strip(), at.strip()))
+                pairs.append((name.strip(), value.strip()))
+    return pairs
+
+
+def parse_issuers(raw: object) -> Mapping[str, str]:
+    """Parse names and URLs of issuers of JWTs."""
+    cure = "use name=URL, separated by commas, with any short name"
+    issuers: dict[str, str] = {}
+    for name, url in _pairs(raw, "issuers", cure):
+        try:
+            if parse_name(name) in issuers or url in issuers.values():
+                raise ValueError("is named twice; name each issuer once")
+            if not url or not isinstance(url, str):
+                raise ValueError(f"has no URL; {cure}")
+        except ValueError as error:
+            raise ValueError(f'has an issuer "{name}" that {error}') from None
+        issuers[name] = url
+    return MappingProxyType(issuers)
+
+
+def parse_peers(raw: object) -> Mapping[str, Address]:
+    """Parse names and addresses of nodes."""
+    pairs = _pairs(raw, "peers", "use node=host:port, separated by commas")
     peers: dict[str, Address] = {}
     for node, address in pairs:
         try:
@@ -453,17 +472,24 @@ class Config:
         default="",
         metadata=about(parse_text, "ROLE", "rights of the clients of all fronts, if access is on"),
     )
-    jwt_issuer: str = field(
-        default="",
-        metadata=about(parse_text, "URL", "accept JWTs of this issuer (iss) as access tokens"),
+    jwt_issuers: Mapping[str, str] = field(
+        default_factory=lambda: MappingProxyType({}),
+        metadata=about(
+            parse_issuers, "NAME=URL,…", "accept JWTs of these issuers (iss) as access tokens"
+        ),
     )
     jwt_audience: str = field(
         default="coterie",
         metadata=about(parse_text, "TEXT", "audience (aud) that these JWTs must have"),
     )
-    jwt_keys_file: Path | None = field(
+    jwt_keys: Path | None = field(
         default=None,
-        metadata=about(parse_path, "FILE", "public keys of that issuer (JWKS)", is_path=True),
+        metadata=about(
+            parse_path,
+            "DIR",
+            "folder with the public keys (JWKS) of each issuer, in NAME.json",
+            is_path=True,
+        ),
     )
     allowed_hosts: tuple[str, ...] = field(
         default=(),
@@ -1017,8 +1043,8 @@ def _check_access(
     value_of: Callable[[str], Any], origins: Mapping[str, SettingSource], problems: list[str]
 ) -> None:
     """Check that other machines cannot do everything, unless this is intended."""
-    if bool(value_of("jwt_issuer")) != (value_of("jwt_keys_file") is not None):
-        problems.append("jwt_issuer: needs jwt_keys_file, and the reverse; give both or none")
+    if bool(value_of("jwt_issuers")) != (value_of("jwt_keys") is not None):
+        problems.append("jwt_issuers: needs jwt_keys, and the reverse; give both or none")
     if not value_of("access"):
         is_protected = value_of("insecure") or value_of("http_tls_client_ca") is not None
         if not value_of("http").is_loopback and not is_protected:
