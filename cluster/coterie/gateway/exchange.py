@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
@@ -137,6 +137,8 @@ class ApiHandler:
             (service.route.method, service.route.path, service) for service in services
         )
         self._due: list[tuple[ApiExchange, Reply]] = []
+        self._after: deque[Callable[[], None]] = deque()
+        self._is_responding = False
         self._deferred: deque[tuple[ApiExchange, Callable[[], None]]] = deque()
         # Duration of slow reads in seconds, by path, and the time of the next one.
         self._slow: dict[str | None, float] = {}
@@ -196,9 +198,19 @@ class ApiHandler:
         A round replies to many requests. Encoding the responses would delay the disk and the peers, and an
         error must not end the round.
         """
-        if not self._due:
-            self.context.loop.call_soon(self._respond)
+        if not self._is_responding:
+            self._respond_soon()
         self._due.append((exchange, reply))
+
+    def after_responses(self, step: Callable[[], None]) -> None:
+        """Run a step soon, after the responses that are due."""
+        if not self._is_responding:
+            self._respond_soon()
+        self._after.append(step)
+
+    def _respond_soon(self) -> None:
+        self._is_responding = True
+        self.context.loop.call_soon(self._respond)
 
     def _respond(self) -> None:
         due, self._due = self._due, []
@@ -208,6 +220,13 @@ class ApiHandler:
             except Exception:  # noqa: BLE001 - logged; the other responses are sent
                 _log.exception("a response could not be sent")
                 exchange.connection.force_close()
+        try:
+            while self._after:
+                self._after.popleft()()
+        finally:
+            self._is_responding = False
+            if self._due or self._after:
+                self._respond_soon()
 
     def defer(self, exchange: ApiExchange, step: Callable[[], None]) -> None:
         """Run a step that may take milliseconds, such as reading a long list.
@@ -238,7 +257,7 @@ class ApiHandler:
             self.context.loop.call_soon(self._run_deferred)
 
     def _run(self, exchange: ApiExchange, step: Callable[[], None]) -> None:
-        if exchange.connection.exchange is not exchange:
+        if exchange.is_abandoned:
             return  # The client has disconnected.
         began = self.context.clock()
         try:
@@ -259,7 +278,10 @@ class ApiHandler:
 class ApiExchange:
     """One request in progress.
 
+    A subclass can respond in another format: see `_send` and `_send_stream`.
+
     Attributes:
+        is_abandoned: the client does not wait for the response any more.
         waits: the client accepts a delay of the response.
     """
 
@@ -274,12 +296,13 @@ class ApiExchange:
         "_started",
         "_task",
         "connection",
+        "is_abandoned",
         "waits",
     )
 
     def __init__(self, plan: Plan, connection: Connection):
         self.connection = connection
-        self.waits = False
+        self.waits = self.is_abandoned = False
         self._plan = plan
         self._context = context = plan.site.context
         self._started = context.clock()
@@ -367,6 +390,7 @@ class ApiExchange:
 
     def abandon(self) -> None:
         """Stop: the client has disconnected."""
+        self.is_abandoned = True
         self._leave()
         if self._handle is not None:
             self._context.node.abandon(self._handle)
@@ -417,7 +441,7 @@ class ApiExchange:
         Args:
             stale_ms: age of the local state, if a read accepts it.
         """
-        if self.connection.exchange is not self:
+        if self.is_abandoned:
             return
         plan = self._plan
         service, index = plan.service, None
@@ -441,16 +465,15 @@ class ApiExchange:
         Args:
             index: log position that it reflects; by default that of the current state.
         """
-        connection, plan, context = self.connection, self._plan, self._context
-        is_last = connection.is_at_end or context.is_draining
         self._leave()
         self._count(response.status, index)
+        self._send(response, self._context.node.applied_index if index is None else index)
+
+    def _send(self, response: Response, index: int) -> None:
+        connection, plan = self.connection, self._plan
+        is_last = connection.is_at_end or self._context.is_draining
         data = rendering.message(
-            response,
-            context.node.applied_index if index is None else index,
-            cbor=plan.cbor,
-            is_last=is_last,
-            without_body=plan.without_body,
+            response, index, cbor=plan.cbor, is_last=is_last, without_body=plan.without_body
         )
         connection.respond(data, is_last=is_last)
 
@@ -507,16 +530,10 @@ class ApiExchange:
             self._begin_wait()
             watcher = context.hub.enter(route.wanted(request), after)
         except Exception as error:  # noqa: BLE001 - as above
-            self._finish(service.refusal(error, cbor=False))
+            self._finish(service.refusal(error, plan.cbor))
             return
         try:
-            head = rendering.stream_head(context.node.applied_index)
-            if plan.without_body:
-                self._end(head)
-            else:
-                await connection.write(head)
-                await self._send_events(watcher, is_stale=is_stale)
-                self._end(b"")
+            await self._send_stream(self._events(watcher, is_stale=is_stale))
         except ConnectionError:
             connection.force_close()
         finally:
@@ -549,15 +566,22 @@ class ApiExchange:
         self._count(HTTPStatus.OK)
         self.connection.respond(data, is_last=True)
 
-    async def _send_events(self, watcher: Watcher, *, is_stale: bool) -> None:
-        """Send events until the stream ends.
+    async def _send_stream(self, events: AsyncIterator[bytes]) -> None:
+        """Send server-sent events until they end.
 
         Raises:
             ConnectionError: the client has disconnected.
         """
+        await self.connection.write(rendering.stream_head(self._context.node.applied_index))
+        if not self._plan.without_body:
+            async for data in events:
+                await self.connection.write(data)
+        self._end(b"")
+
+    async def _events(self, watcher: Watcher, *, is_stale: bool) -> AsyncIterator[bytes]:
         data = watcher.opening()
         while True:
-            await self.connection.write(data)
+            yield data
             if data in {GOODBYE, CUT_OFF, NEW_RIGHTS}:
                 return
             data = await self._next(watcher, is_stale=is_stale)
@@ -571,7 +595,7 @@ class ApiExchange:
         context = self._context
         while True:
             watcher.woken.clear()
-            if self._has_new_rights():
+            if self.has_new_rights():
                 return NEW_RIGHTS
             if data := watcher.chunk():
                 return data
@@ -586,7 +610,7 @@ class ApiExchange:
                     return CUT_OFF
                 return watcher.heartbeat()
 
-    def _has_new_rights(self) -> bool:
+    def has_new_rights(self) -> bool:
         """Return whether the token of the request has other rights now, or is no longer valid."""
         plan, context, before = self._plan, self._context, self._principal
         if not plan.is_guarded:
