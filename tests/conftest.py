@@ -19,7 +19,7 @@ import pytest
 from coterie.replication import library
 from tests.walks import FACTOR, scaled
 
-pytest_plugins = ["tests.integration.toxiproxy"]
+pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
 
 LEFTOVER_GRACE_S = 5.0
 

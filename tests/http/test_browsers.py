@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import shutil
-import tempfile
 from collections.abc import AsyncIterator
 from functools import partial
 
 import pytest
+from playwright.async_api import Page
 
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, text_response
 from coterie.fronts.gohttp.server import GoServer
@@ -103,8 +101,8 @@ onload = attack
 </script><body>"""
 
 
-@pytest.mark.skipif(shutil.which("chromium") is None, reason="needs Chromium")
-async def test_chromium() -> None:
+@pytest.mark.long
+async def test_chromium(page: Page) -> None:
     """No request of another site reaches the handler, but pages of the node itself work."""
     done = asyncio.Event()
     reached: list[str] = []
@@ -125,12 +123,12 @@ async def test_chromium() -> None:
 
     node = GoServer("node", serve, refusal=partial(refusal, hosts=()))
     async with _served(node) as port, _served(GoServer("site", serve_page)) as site:
-        async with _browser(f"http://evil.example:{site}/"), asyncio.timeout(60):
-            await done.wait()
+        await page.goto(f"http://evil.example:{site}/")
+        await done.wait()
         assert reached == []
         done.clear()
-        async with _browser(f"http://127.0.0.1:{port}/own"), asyncio.timeout(60):
-            await done.wait()
+        await page.goto(f"http://127.0.0.1:{port}/own")
+        await done.wait()
         assert "POST /v1" in reached
 
 
@@ -145,35 +143,3 @@ async def _served(server: GoServer) -> AsyncIterator[int]:
         yield server.addresses[0][1]
     finally:
         await server.stop(0.0)
-
-
-@contextlib.asynccontextmanager
-async def _browser(url: str) -> AsyncIterator[None]:
-    """Open a page. All names resolve to this machine."""
-    options = [
-        "headless",
-        "disable-gpu",
-        "disable-quic",
-        "no-first-run",
-        "disable-background-networking",
-        "disable-component-update",
-        "disable-sync",
-        "no-proxy-server",
-    ]
-    if os.geteuid() == 0:
-        options.append("no-sandbox")
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        process = await asyncio.create_subprocess_exec(
-            "chromium",
-            *(f"--{option}" for option in options),
-            "--remote-debugging-port=0",
-            "--host-resolver-rules=MAP *.example 127.0.0.1",
-            f"--user-data-dir={folder}",
-            url,
-            stderr=asyncio.subprocess.DEVNULL,
-        )
-        try:
-            yield
-        finally:
-            process.terminate()
-            await process.wait()

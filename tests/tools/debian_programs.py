@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Find or download programs that tests compare with or use: beanstalkd, and promtool of Prometheus.
+"""Find or download programs that tests compare with or use: beanstalkd, promtool, and Chromium.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
 are skipped; with CI=true, they fail.
@@ -15,7 +15,22 @@ from pathlib import Path
 import pytest
 
 TOOLS = Path(__file__).resolve().parents[2] / ".tools"
-PACKAGES = {"beanstalkd": "beanstalkd", "promtool": "prometheus"}
+PACKAGES = {
+    "beanstalkd": "beanstalkd",
+    "promtool": "prometheus",
+    "chromium": "chromium-headless-shell",
+}
+
+# Starts Chromium with the libraries and fonts that were unpacked beside it.
+CHROMIUM = """#!/bin/sh
+root=$(cd "$(dirname "$0")/../chromium" && pwd)
+for folder in "$root"/lib/*-linux-* "$root"/usr/lib/*-linux-* "$root"/usr/lib/*-linux-*/pulseaudio; do
+    export LD_LIBRARY_PATH="$folder${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
+done
+export XDG_DATA_HOME="$root/usr/share"
+[ -e /etc/fonts/fonts.conf ] || export FONTCONFIG_PATH="$root/etc/fonts"
+exec "$root/usr/lib/chromium/chromium-headless-shell" "$@"
+"""
 
 
 def find(program: str) -> Path | None:
@@ -50,7 +65,12 @@ def prepare(program: str) -> Path | None:
     lists = scratch / "lists" / "partial"
     lists.mkdir(parents=True, exist_ok=True)
     apt = ["apt-get", "-q", "-o", f"Dir::State::lists={lists.parent}", "-o", "APT::Sandbox::User="]
-    steps = ([*apt, "update"], [*apt, "download", package])
+    apt += ["-o", f"Dir::Cache={scratch}", "-o", f"Dir::Cache::archives={scratch}"]
+    steps = [[*apt, "update"], [*apt, "download", package]]
+    if program == "chromium":
+        # Also download the libraries that this machine lacks. Nothing is installed.
+        install = ["install", "--download-only", "--yes", "--no-install-recommends"]
+        steps.append([*apt, "-o", "Debug::NoLocking=1", *install, package, "fonts-liberation"])
     try:
         for step in steps:
             done = subprocess.run(
@@ -59,10 +79,17 @@ def prepare(program: str) -> Path | None:
             if done.returncode != 0:
                 print(f"{program}: {' '.join(step)} failed:\n{done.stderr.strip()}", flush=True)
                 return None
-        (file,) = scratch.glob(f"{package}_*.deb")
-        subprocess.run(["dpkg", "--extract", file, scratch], timeout=60, check=True)
-        (TOOLS / "bin").mkdir(exist_ok=True)
-        (scratch / "usr" / "bin" / program).replace(TOOLS / "bin" / program)
+        root, target = scratch / "root", TOOLS / "bin" / program
+        for file in scratch.glob("*.deb"):
+            subprocess.run(["dpkg", "--extract", file, root], timeout=300, check=True)
+        target.parent.mkdir(exist_ok=True)
+        if program == "chromium":
+            shutil.rmtree(TOOLS / program, ignore_errors=True)
+            root.replace(TOOLS / program)
+            target.write_text(CHROMIUM)
+            target.chmod(0o755)
+        else:
+            (root / "usr" / "bin" / program).replace(target)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
     return find(program)
