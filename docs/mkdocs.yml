@@ -121,6 +121,7 @@ nav:
       - reference/metrics.md
       - Command line: reference/cli.md
       - HTTP API: reference/http.md
+      - Channel protocol: reference/channel.md
   - Migration:
       - migration/index.md
       - coming-from.md

@@ -23,6 +23,7 @@ from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
 from coterie.fronts.postgres import sql, values, wire
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import rendering, replies
+from coterie.gateway.channel import messages as items
 from coterie.gateway.jwts import JwtIssuers
 from coterie.gateway.passes import Passes, PassInvalid
 from coterie.gateway.principals import ANYBODY, Principals
@@ -32,6 +33,7 @@ from coterie.gateway.routes import PathReader, Read, ReadContext, Write
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.http.browsers import refusal
 from coterie.http.heads import BadHead, HeadReader
+from coterie.http.websocket import BadMessage, FrameReader
 from coterie.machine.machine import Machine
 from coterie.replication.handshake import HandshakeRefused, Listener
 from coterie.wire import commands
@@ -123,6 +125,26 @@ def http(data: bytes) -> None:
             message.feed(data[at:])
 
 
+def websocket(data: bytes) -> None:
+    """The frames do not depend on how the data is split."""
+    results = []
+    for parts in ([data], [data[: len(data) // 2], data[len(data) // 2 :]]):
+        reader, found = FrameReader(1_000), []
+        with contextlib.suppress(BadMessage):
+            for part in parts:
+                reader.feed(part)
+                found += iter(reader.next, None)
+        results.append(found)
+    assert results[0] == results[1]
+
+
+def channel(data: bytes) -> None:
+    """Parse a message of a channel, as JSON and as CBOR."""
+    for is_cbor in (False, True):
+        with contextlib.suppress(BadMessage):
+            assert all(type(item.body) is bytes for item in items.parse(data, is_cbor))
+
+
 def gob(data: bytes) -> None:
     """Read requests of net/rpc."""
     requests = RpcReader()
@@ -171,5 +193,6 @@ def peers(data: bytes) -> None:
 
 
 TARGETS = {
-    target.__name__: target for target in (api, fields, http, gob, beanstalkd, postgres, peers)
+    target.__name__: target
+    for target in (api, fields, http, websocket, channel, gob, beanstalkd, postgres, peers)
 }

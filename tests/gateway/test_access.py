@@ -7,9 +7,10 @@ from typing import Any
 
 from coterie.gateway.example_requests import EXAMPLES
 from coterie.gateway.principals import KINDS, Principal, Principals, root_token
-from coterie.gateway.routes import Write
+from coterie.gateway.routes import Backup, Write
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.wire import cbor
+from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 
 SECRET = b"the secret of this cluster"
@@ -86,11 +87,14 @@ async def test_a_right_is_for_names_with_a_prefix(make_api: MakeApi) -> None:
 
 async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
     """Each example of the documentation is first sent by a client without any right, and by one with rights
-    for other names, alone and in a batch. All are refused, and leave the state unchanged.
+    for other names, alone and in a batch, over HTTP and on a channel. All are refused, and leave the state
+    unchanged.
     """
     api, root = await guarded(make_api)
     nobody = await client(root, "nobody")
     eve = await client(root, "eve", *(f"admin {kind}/eve-" for kind in KINDS))
+    # The token of an operation replaces that of the handshake.
+    channel = await ChannelClient.open(api, headers=root.headers)
     tried = set(OWN)
     kept: dict[str, Any] = {}
     for original in EXAMPLES:
@@ -111,6 +115,13 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
                     continue
                 for request in requests:
                     got = await caller.call(*request)
+                    same = await channel.call(
+                        *request, authorization=caller.headers["Authorization"]
+                    )
+                    if isinstance(route, Backup):
+                        assert same.status == 400
+                    else:
+                        assert (same.status, same.body) == (got.status, got.body), request
                     if caller is eve and name in LISTS:
                         assert got.status == 403 or [] in got.body.values(), got.body
                     else:
@@ -252,6 +263,30 @@ async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> No
     assert session.endswith(Principal("ann", ()).mark)
     assert (await api.get("/v1/whoami")).body["principal"] == ""
     assert (await api.delete(f"/v1/sessions/{session}")).status == 204
+
+
+async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeApi) -> None:
+    """Its pushes and watches end too. Other clients never get them."""
+    api, root = await guarded(make_api)
+    ann, bob = [
+        await ChannelClient.open(api, headers=(await client(root, name, f"use */{name}")).headers)
+        for name in ("ann", "bob")
+    ]
+    session = await ann.session()
+    keepalive = f"POST /v1/sessions/{session}/keepalive"
+    unknown = await ChannelClient.open(api)
+    assert (await unknown.call(keepalive)).code == "access_token_missing"
+    assert (await bob.call(keepalive)).status == 403
+    await root.call("POST /v1/locks/ann/acquire", {"session": session})
+    assert [name for name, _ in await ann.pushes()] == ["granted"]
+    await ann.send([1, "GET /v1/watch"])
+    assert (await ann.next(1))[0] == "open"
+    await root.call("DELETE /v1/tokens/ann")
+    assert (await ann.call(keepalive)).code == "access_token_invalid"
+    await root.call(f"DELETE /v1/sessions/{session}")
+    while (name := (await ann.next(1))[0]) != "bye":
+        assert name == "heartbeat"
+    assert [await each.pushes() for each in (ann, bob, unknown)] == [[], [], []]
 
 
 async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:

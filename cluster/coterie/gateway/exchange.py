@@ -334,7 +334,7 @@ class ApiExchange:
             if isinstance(route, Write):
                 if own is not None and plan.key is not None:
                     raise bad_request("Idempotency-Key", "must be sent once")
-                key = own or plan.key
+                key = plan.key if own is None else own
                 command, fingerprint = service.command(request, key)
                 if key is not None:
                     key = request.principal.own_key(key)

@@ -116,9 +116,12 @@ def certificate_metrics(certificates: Mapping[str, Certificates]) -> Iterator[Me
         )
 
 
-def gateway_metrics(connections: Limits, admission: Admission, hub: Hub) -> Iterator[MetricValue]:
+def gateway_metrics(
+    connections: Limits, admission: Admission, hub: Hub, channels: int
+) -> Iterator[MetricValue]:
     """Yield the metrics of the HTTP server."""
     yield MetricValue("coterie_http_connections", "Open connections.", len(connections))
+    yield MetricValue("coterie_http_channels", "Open connections that are channels.", channels)
     for lane, count in admission.in_progress.items():
         yield MetricValue(
             "coterie_http_in_progress", "Requests in progress, by lane.", count, {"lane": lane}

@@ -15,6 +15,7 @@ from coterie import __version__
 from coterie.api.primitives import PRIMITIVES
 from coterie.gateway import batch, cluster, explain, health, metric_values, watch
 from coterie.gateway.admission import Admission
+from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.exchange import KEY_LINE, ApiHandler
 from coterie.gateway.passes import Passes
 from coterie.gateway.principals import Principals
@@ -116,6 +117,7 @@ class Gateway:
         self._clock = clock
         self._routes = tuple(routes)
         self._context: Context | None = None
+        self._handler: ChannelHandler | None = None
         self._limits: Limits | None = None
         self._server: Server | None = None
 
@@ -177,13 +179,16 @@ class Gateway:
             principals=settings.principals,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
         )
+        self._handler = handler = ChannelHandler(ApiHandler(context, self._services(context)))
         self._metrics.watch(lambda: metric_values.node_metrics(self._node))
         self._metrics.watch(
-            lambda: metric_values.gateway_metrics(limits, context.admission, context.hub)
+            lambda: metric_values.gateway_metrics(
+                limits, context.admission, context.hub, len(handler.channels)
+            )
         )
         return Server(
             ServerState(
-                handler=ApiHandler(context, self._services(context)),
+                handler=handler,
                 limits=limits,
                 loop=loop,
                 body_timeout_s=settings.body_timeout_ms / 1000,
@@ -209,8 +214,10 @@ class Gateway:
         """Refuse new connections, and close each open one after its next response."""
         if self._server is not None:
             self._server.drain()
-        if self._context is not None:
+        if self._context is not None and not self._context.is_draining:
+            assert self._handler is not None
             self._context.is_draining = True
+            self._handler.drain()
             self._context.hub.close()
 
     async def stop(self, grace_s: float = 5.0) -> None:

@@ -51,6 +51,13 @@ class Exchange(Protocol):
         """End without a response, because the client has disconnected."""
 
 
+class Upgraded(Exchange, Protocol):
+    """Another protocol that has taken over a connection. The methods are those of `asyncio.Protocol`."""
+
+    def data_received(self, data: bytes) -> None: ...
+    def resume_writing(self) -> None: ...
+
+
 class Plan(Protocol):
     """How to respond to a request, determined from its head.
 
@@ -131,6 +138,7 @@ class Connection(asyncio.Protocol):
         has_ended: the client has closed its side of the connection, but may still read.
         is_last: the connection is closed after the response in progress.
         is_slow: the connection was closed because the client did not read its responses.
+        is_writing_held: the write buffer is full.
     """
 
     __slots__ = (
@@ -142,7 +150,6 @@ class Connection(asyncio.Protocol):
         "_is_counted",
         "_is_ending",
         "_is_reading_held",
-        "_is_writing_held",
         "_message",
         "_missing",
         "_own",
@@ -155,10 +162,12 @@ class Connection(asyncio.Protocol):
         "_timer",
         "_transport",
         "_unread",
+        "_upgraded",
         "exchange",
         "has_ended",
         "is_last",
         "is_slow",
+        "is_writing_held",
         "names",
         "peer",
     )
@@ -185,11 +194,12 @@ class Connection(asyncio.Protocol):
         self._closed: asyncio.Future[None] | None = None
         self._drained: asyncio.Future[None] | None = None
         self._is_reading_held = False
-        self._is_writing_held = False
+        self.is_writing_held = False
         # The last response was sent; further bytes are dropped.
         self._is_ending = False
         # Why this connection serves only one health check.
         self._refusal: tuple[HTTPStatus, str] | None = None
+        self._upgraded: Upgraded | None = None
         self.exchange: Exchange | None = None
         self.peer = ""
         self.names: tuple[str, ...] = ()
@@ -213,9 +223,12 @@ class Connection(asyncio.Protocol):
         """Read a request, or buffer the data until the response in progress is sent."""
         if self._is_ending:
             return
+        if self._upgraded is not None:
+            self._upgraded.data_received(data)
+            return
         if self._plan is not None:
             self._read_body(self._plan, data)
-        elif self.exchange is not None or self._is_writing_held:
+        elif self.exchange is not None or self.is_writing_held:
             self._keep(self._unread + data)
         else:
             self._read(self._unread + data if self._unread else data)
@@ -243,14 +256,16 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Start no further request, because the client does not read its responses."""
-        self._is_writing_held = True
+        self.is_writing_held = True
         shared = self._shared
         self._slow = shared.loop.call_later(shared.write_timeout_s, self._be_slow)
 
     def resume_writing(self) -> None:
         """Continue with the next request."""
-        self._is_writing_held = False
+        self.is_writing_held = False
         self._release_writer()
+        if self._upgraded is not None:
+            self._upgraded.resume_writing()
         if self.exchange is None and not self._is_ending:
             self._shared.limits.end(self)
         self._go_on()
@@ -261,7 +276,7 @@ class Connection(asyncio.Protocol):
         self._transport = None
         self._is_ending = True
         self._unread = b""
-        self._plan = None
+        self._plan = self._upgraded = None
         if self._is_counted:
             self._count_buffered()
         self._stop_timer()
@@ -302,7 +317,7 @@ class Connection(asyncio.Protocol):
         if self._is_ending:
             return
         self._stream.write(data)
-        if not self._is_writing_held:
+        if not self.is_writing_held:
             shared.limits.end(self)
         if is_last or self.is_last:
             self._end()
@@ -321,11 +336,45 @@ class Connection(asyncio.Protocol):
         """
         if self._transport is not None:
             self._transport.write(data)
-            if self._is_writing_held:
+            if self.is_writing_held:
                 self._drained = self._shared.loop.create_future()
                 await self._drained
         if self._transport is None:
             raise ConnectionResetError("the client has disconnected")
+
+    # ---- called by other protocols
+
+    def upgrade(self, response: bytes, protocol: Upgraded) -> None:
+        """Send a response with status 101, and pass all further data to another protocol.
+
+        The protocol ends with `respond(…, is_last=True)`.
+        """
+        self.exchange = self._upgraded = protocol
+        self.send(response)
+        self.set_idle(True)
+        data, self._unread = self._unread, b""
+        protocol.data_received(data)
+
+    def send(self, data: bytes) -> None:
+        """Send data, unless the connection is closing."""
+        if not self._is_ending:
+            self._stream.write(data)
+
+    def set_idle(self, is_idle: bool) -> None:
+        """Set whether the connection may time out, or be replaced by a new one."""
+        if is_idle and not self._is_ending:
+            self._shared.limits.end(self)
+        else:
+            self._shared.limits.begin(self)
+
+    def hold_reading(self, is_held: bool) -> None:
+        """Stop or continue to read from the socket."""
+        if is_held != self._is_reading_held and not self._is_ending:
+            self._is_reading_held = is_held
+            if is_held:
+                self._stream.pause_reading()
+            else:
+                self._stream.resume_reading()
 
     # ---- called by the server
 
@@ -333,7 +382,7 @@ class Connection(asyncio.Protocol):
         """Close the connection, even if a request is in progress."""
         self._is_ending = True
         if self._transport is not None:
-            if self._is_writing_held:
+            if self.is_writing_held:
                 # Closing would wait for a client that does not read.
                 self._transport.abort()
             else:
@@ -363,14 +412,13 @@ class Connection(asyncio.Protocol):
 
     def _go_on(self) -> None:
         """Read the next pipelined request."""
-        if self.exchange is None and not self._is_writing_held and not self._is_ending:
+        if self.exchange is None and not self.is_writing_held and not self._is_ending:
             if self._plan is None and self._unread:
                 self._read(self._unread)
                 if self._is_counted:
                     self._count_buffered()
             if self._is_reading_held and len(self._unread) <= UNREAD_BYTES_LOW:
-                self._is_reading_held = False
-                self._stream.resume_reading()
+                self.hold_reading(False)
 
     def _read(self, data: bytes) -> None:
         """Read the request at the start of `data`."""
@@ -429,9 +477,8 @@ class Connection(asyncio.Protocol):
     def _keep(self, data: bytes) -> None:
         """Buffer the data of later requests, and stop reading from the socket if there is too much."""
         self._unread = data
-        if len(data) > UNREAD_BYTES_HIGH and not self._is_reading_held:
-            self._is_reading_held = True
-            self._stream.pause_reading()
+        if len(data) > UNREAD_BYTES_HIGH:
+            self.hold_reading(True)
 
     def _check_part(self, data: bytes) -> None:
         """Buffer an incomplete head, unless it is already invalid."""

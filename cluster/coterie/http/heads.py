@@ -96,8 +96,7 @@ class RequestReader:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            # Protocol upgrades are not supported; the server may ignore the header (RFC 9110,
-            # section 7.8).
+            # The handler decides; it may ignore the header (RFC 9110, section 7.8).
             pass
         except httptools.HttpParserError as error:
             # Data after the end of the request does not belong to it.

@@ -116,5 +116,5 @@ class TlsConnection(Connection):
 
     def force_close(self) -> None:
         """Close the connection. TLS connections of asyncio must not be closed twice."""
-        if self._is_writing_held or self._transport is None or not self._transport.is_closing():
+        if self.is_writing_held or self._transport is None or not self._transport.is_closing():
             super().force_close()

@@ -1,0 +1,35 @@
+"""Names and limits of the channel: many operations of the HTTP API on one WebSocket.
+
+`docs/pages/reference/channel.md` describes the protocol.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+PATH: Final = "/v1/channel"
+
+JSON: Final = "coterie.v1.json"
+CBOR: Final = "coterie.v1.cbor"
+"""The WebSocket subprotocols."""
+
+CANCEL: Final = "cancel"
+
+OPERATIONS_MAX: Final = 512
+"""Operations in progress on one channel."""
+
+BODIES_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Sum of their request bodies."""
+
+ITEMS_MAX: Final = 1024
+MESSAGE_BYTES_MAX: Final = 1152 * 1024
+"""Limits of one message from a client. There is room for the largest body of the API."""
+
+TEXT_LENGTH_MAX: Final = 8192
+"""Length of a call, or of a header value."""
+
+SESSIONS_MAX: Final = 10_000
+"""Sessions for which one channel gets pushes."""
+
+DRAINED: Final = 4000
+"""Close code of a node that shuts down. Operations without a response were not started."""

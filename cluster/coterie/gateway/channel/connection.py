@@ -1,0 +1,293 @@
+"""One channel and its operations.
+
+An operation is an `ApiExchange` with another format of the response, so it takes the same steps as an
+HTTP request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from coterie.api.channel import (
+    BODIES_BYTES_MAX,
+    CANCEL,
+    DRAINED,
+    MESSAGE_BYTES_MAX,
+    OPERATIONS_MAX,
+)
+from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
+from coterie.gateway import rendering
+from coterie.gateway.channel import messages
+from coterie.gateway.channel.messages import Item
+from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, Plan
+from coterie.gateway.replies import Problem, Response
+from coterie.gateway.requests import ParsedRequest
+from coterie.http import websocket
+from coterie.http.connection import UNREAD_BYTES_HIGH, Connection
+from coterie.http.limits import BUFFERS, UNCOUNTED_BYTES
+from coterie.node.pending import Reply, RequestAnswered
+
+if TYPE_CHECKING:
+    from coterie.gateway.channel.handler import ChannelHandler
+
+_TURN_STEPS: Final = 16
+"""Frames and operations that a channel processes before the next channel has its turn."""
+
+_CANCELLED_MAX: Final = 2_048
+"""Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
+
+_FLUSH_BYTES: Final = 64 * 1024
+
+
+class Channel:
+    """A connection after its upgrade; see `http.connection.Upgraded`.
+
+    Attributes:
+        authorization: the header field of the handshake, for operations without their own.
+        sessions: those whose pushes it gets.
+        postponed: steps for the next turn; there is none while the client does not read.
+    """
+
+    waits = True
+
+    def __init__(
+        self,
+        handler: ChannelHandler,
+        connection: Connection,
+        authorization: str | None,
+        is_cbor: bool,
+    ) -> None:
+        self.handler = handler
+        self.connection = connection
+        self.authorization = authorization
+        self.is_cbor = is_cbor
+        self.sessions: set[str] = set()
+        self.postponed: deque[Callable[[], None]] = deque()
+        self._watching = asyncio.Lock()
+        self._context = handler.site.context
+        self._frames = websocket.FrameReader(MESSAGE_BYTES_MAX)
+        # The rest of the last message, and its whole size.
+        self._items: deque[Item[bytes]] = deque()
+        self._message_bytes = 0
+        # `BUFFERS` contains the connection.
+        self._is_counted = False
+        self._operations: dict[int, Operation] = {}
+        self._bodies_bytes = 0
+        # At most so many of the node's commands in progress were cancelled here.
+        self._cancelled = 0
+        self._unsent: list[bytes] = []
+        self._unsent_bytes = 0
+        self._is_closed = False
+
+    # ---- called by the connection
+
+    def data_received(self, data: bytes) -> None:
+        """Buffer the data until this channel has its turn."""
+        self._frames.feed(data)
+        if self._frames.buffered > UNREAD_BYTES_HIGH:
+            self.connection.hold_reading(True)
+        self._count_buffered()
+        self.handler.schedule(self)
+
+    def resume_writing(self) -> None:
+        """Continue, because the client reads again."""
+        self.handler.schedule(self)
+
+    def abandon(self) -> None:
+        """Abandon all operations."""
+        self._is_closed = True
+        for operation in self._operations.values():
+            operation.abandon()
+        self._operations.clear()
+        for session in list(self.sessions):
+            self.handler.pushes.unsubscribe(session)
+        self.handler.channels.discard(self)
+        BUFFERS.update(self.connection, 0)
+
+    # ---- receiving
+
+    def take_turn(self) -> bool:
+        """Do a limited amount of work; return whether there is more."""
+        try:
+            for _ in range(_TURN_STEPS):
+                if self._is_closed or self.connection.is_writing_held:
+                    return False
+                if self.postponed:
+                    self.postponed.popleft()()
+                elif self._items:
+                    self._start(self._items.popleft())
+                elif (frame := self._frames.next()) is not None:
+                    self._receive(*frame)
+                else:
+                    self.connection.hold_reading(False)
+                    self._count_buffered()
+                    return False
+        except websocket.BadMessage as error:
+            self._close(error.code, str(error))
+        return True
+
+    async def until_turn(self) -> None:
+        """Wait until a watch may continue. Hundreds of them may replay the history, so only one runs in
+        each loop iteration.
+        """
+        async with self._watching:
+            turn = asyncio.Event()
+            self.postponed.append(turn.set)
+            self.handler.schedule(self)
+            await turn.wait()
+
+    def _count_buffered(self) -> None:
+        size = self._frames.buffered + (self._message_bytes if self._items else 0)
+        if self._is_counted or size > UNCOUNTED_BYTES:
+            self._is_counted = size > 0
+            BUFFERS.update(self.connection, size)
+
+    def _receive(self, opcode: int, payload: bytes) -> None:
+        if opcode in {websocket.TEXT, websocket.BINARY}:
+            self._items.extend(messages.parse(payload, self.is_cbor))
+            self._message_bytes = len(payload)
+        elif opcode == websocket.PING:
+            self.connection.send(websocket.frame(websocket.PONG, payload))
+        elif opcode == websocket.CLOSE:
+            self._close(websocket.NORMAL, "")
+
+    def _start(self, item: Item[bytes]) -> None:
+        operations, id, size = self._operations, item.id, len(item.body)
+        if item.call == CANCEL:
+            if id in operations:
+                operations[id].abandon()
+                self._cancelled += 1
+                self.respond(id, Response(CLIENT_GONE_STATUS), self._context.node.applied_index)
+            return
+        if id in operations:
+            reason = f"id {id} is in use; give each operation its own id"
+            raise websocket.BadMessage(websocket.INVALID_DATA, reason)
+        try:
+            plan = self.handler.plan_of(item, self)
+            self._check_limits(plan, size)
+        except Problem as problem:
+            self.handler.site.nowhere(problem.status, 0.0)
+            response = rendering.of_problem(problem, self.is_cbor)
+            self.respond(id, response, self._context.node.applied_index)
+            return
+        if not operations:
+            self.connection.set_idle(False)
+        operation = operations[id] = Operation(plan, self, id, size)
+        self._bodies_bytes += size
+        operation.start(item.body, item.key)
+
+    def _check_limits(self, plan: Plan, size: int) -> None:
+        if size > plan.body_bytes_max:
+            raise Problem("too_large", f"the body is longer than {plan.body_bytes_max} bytes")
+        if self._cancelled:
+            self._cancelled = min(self._cancelled, self._context.node.in_progress)
+        if (
+            len(self._operations) >= OPERATIONS_MAX
+            or self._cancelled >= _CANCELLED_MAX
+            or self._bodies_bytes + size > BODIES_BYTES_MAX
+        ):
+            self._context.admission.refused += 1
+            raise Problem(
+                "overloaded",
+                f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in "
+                "progress; wait for responses, or open another channel",
+            )
+
+    # ---- sending
+
+    def respond(self, id: int, response: Response, index: int) -> None:
+        """Send the last item of an operation."""
+        operation = self._operations.pop(id, None)
+        if operation is not None:
+            self._bodies_bytes -= operation.size
+            if not self._operations:
+                self.connection.set_idle(True)
+        self._send(messages.response_item(id, response, index, self.is_cbor))
+
+    def push(self, id: int, name: str, data: object, index: int | None) -> None:
+        """Send a push of a watch, or with id 0, of the channel."""
+        self._send(messages.push_item(id, name, data, index, self.is_cbor))
+
+    def _send(self, item: bytes) -> None:
+        if not self._unsent:
+            self.handler.site.after_responses(self._flush_or_close)
+        self._unsent.append(item)
+        self._unsent_bytes += len(item)
+        if self._unsent_bytes > _FLUSH_BYTES:
+            self._flush()
+
+    def _flush(self) -> None:
+        items, self._unsent, self._unsent_bytes = self._unsent, [], 0
+        if items:
+            self.connection.send(messages.frame_of(items, self.is_cbor))
+
+    def _flush_or_close(self) -> None:
+        if self._context.is_draining and not self._operations and not self._is_closed:
+            self._close(DRAINED, "this node is shutting down; use another node")
+        else:
+            self._flush()
+
+    def _close(self, code: int, reason: str) -> None:
+        self._flush()
+        self.abandon()
+        self.connection.set_idle(False)
+        self.connection.respond(websocket.close_frame(code, reason), is_last=True)
+
+
+class Operation(ApiExchange):
+    """An operation in progress.
+
+    Attributes:
+        size: of the request body in bytes.
+    """
+
+    __slots__ = ("_id", "_token", "channel", "size")
+
+    def __init__(self, plan: Plan, channel: Channel, id: int, size: int) -> None:
+        super().__init__(plan, channel.connection)
+        self.channel = channel
+        self.size = size
+        self._id = id
+        # The fencing token in the request.
+        self._token: int | None = None
+
+    def _read(self, body: bytes) -> ParsedRequest:
+        request = super()._read(body)
+        self._token = getattr(request.body, "token", None)
+        return request
+
+    def answer(self, reply: Reply, stale_ms: int | None = None) -> None:
+        """Respond as soon as the client reads, and subscribe to the sessions that were renewed."""
+        if self.is_abandoned:
+            return
+        if self.connection.is_writing_held:
+            # A slow client must not use up the limits of the node.
+            self._leave()
+            step = partial(self.answer, reply, stale_ms)
+            self.channel.postponed.append(partial(self._plan.site.defer, self, step))
+            return
+        super().answer(reply, stale_ms)
+        outcome = reply.outcome if type(reply) is RequestAnswered else None
+        if type(outcome) is SessionRenewed or type(outcome) is SessionOpened:
+            self.channel.handler.pushes.subscribe(outcome.session, self)
+        elif type(outcome) is SessionsRenewed:
+            for session, _, _ in outcome.renewed:
+                self.channel.handler.pushes.subscribe(session, self)
+
+    def _send(self, response: Response, index: int) -> None:
+        channel, token = self.channel, response.token or self._token
+        if token and channel.sessions and response.status < 300:
+            channel.handler.pushes.responded(channel, index, token)
+        channel.respond(self._id, response, index)
+
+    async def _send_stream(self, events: AsyncIterator[bytes]) -> None:
+        channel = self.channel
+        async for data in events:
+            await channel.until_turn()
+            for push in messages.pushes_of(data):
+                channel.push(self._id, *push)
+        self._finish(Response(200))

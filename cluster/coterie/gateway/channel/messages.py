@@ -1,0 +1,105 @@
+"""Parse and encode the messages of a channel. A message is an array of items, in JSON or CBOR.
+
+Bodies stay encoded here: they have the same parsers and encoders as those of HTTP requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Any, Final, Generic, TypeVar
+
+import msgspec
+
+from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
+from coterie.gateway import replies
+from coterie.gateway.replies import Response
+from coterie.http import websocket
+from coterie.wire import cbor
+
+B = TypeVar("B")
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
+
+
+class Headers(msgspec.Struct, frozen=True):
+    """The header fields of an operation. Others are ignored."""
+
+    authorization: Text | None = None
+    traceparent: Text | None = None
+
+
+class Item(msgspec.Struct, Generic[B], array_like=True):
+    """An operation, or its cancellation. After `parse`, the body is encoded, or empty."""
+
+    # JavaScript has no larger integers.
+    id: Annotated[int, msgspec.Meta(ge=1, lt=2**53)]
+    call: Text
+    body: B = None  # type: ignore[assignment]  # msgspec does not support `Raw | None`
+    key: Text | None = None
+    headers: Headers | None = None
+
+
+class _CborMessage(msgspec.Struct):
+    items: Annotated[list[Item[Any]], msgspec.Meta(max_length=ITEMS_MAX)]
+
+
+def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
+    """Return the items of a client's message.
+
+    Raises:
+        BadMessage: it is not an array of items.
+    """
+    items: list[Item[Any]]
+    try:
+        if is_cbor:
+            value = cbor.decode(payload, max_bytes=len(payload), max_depth=cbor.DEPTH_MAX + 2)
+            items = cbor.convert({"items": value}, _CborMessage).items
+            for item in items:
+                item.body = b"" if item.body is None else cbor.encode(item.body)
+        else:
+            items = _decode_json(payload)
+            for item in items:
+                body = bytes(item.body or b"")
+                item.body = b"" if body == b"null" else body
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:
+        reason = f"expected [[id, call, body, key, headers], ...]: {error}"
+        raise websocket.BadMessage(websocket.INVALID_DATA, reason) from None
+    return items
+
+
+def response_item(id: int, response: Response, index: int, is_cbor: bool) -> bytes:
+    """Return the item `[id, status, body, index, headers]`."""
+    body = replies.encode(response.body, is_cbor) if response.raw is None else response.raw[0]
+    headers = {name.lower(): value for name, value in response.fields} if response.fields else {}
+    if is_cbor:
+        before, after = cbor.encode((id, response.status)), cbor.encode((index, headers))
+        return b"\x85" + before[1:] + body + after[1:]
+    return _encode_json((id, response.status, msgspec.Raw(body.rstrip()), index, headers))
+
+
+def push_item(id: int, name: str, data: object, index: int | None, is_cbor: bool) -> bytes:
+    """Return the item `[id, name, data, index]`."""
+    item = (id, name, data, index)
+    return replies.encode(item, is_cbor) if is_cbor else _encode_json(item)
+
+
+def pushes_of(events: bytes) -> Iterator[tuple[str, object, int | None]]:
+    """Iterate over name, data and position of server-sent events, which all watchers share."""
+    for event in events.split(b"\n\n")[:-1]:
+        fields = dict(line.partition(b": ")[::2] for line in event.split(b"\n"))
+        position = int(fields[b"id"]) if b"id" in fields else None
+        data = msgspec.Raw(fields.get(b"data", b"{}"))
+        yield fields.get(b"event", b"heartbeat").decode(), data, position
+
+
+def frame_of(items: list[bytes], is_cbor: bool) -> bytes:
+    """Return the WebSocket frame with these items."""
+    if is_cbor:
+        array = b"\x9a" + len(items).to_bytes(4)
+        return websocket.frame(websocket.BINARY, array + b"".join(items))
+    return websocket.frame(websocket.TEXT, b"[%b]" % b",".join(items))
+
+
+_encode_json: Final = msgspec.json.Encoder().encode
+_decode_json: Final = msgspec.json.Decoder(
+    Annotated[list[Item[msgspec.Raw]], msgspec.Meta(max_length=ITEMS_MAX)]
+).decode

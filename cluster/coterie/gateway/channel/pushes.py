@@ -1,0 +1,132 @@
+"""Pushes about a session, to the channel that has opened or renewed it last.
+
+A push only saves time: the next renewal reports the same. Pushes can therefore be dropped, and nothing
+is stored for them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from sortedcontainers import SortedList
+
+from coterie.api.channel import SESSIONS_MAX
+from coterie.gateway.exchange import ApiHandler
+from coterie.gateway.matching import event_fields
+from coterie.machine.events import Event
+
+if TYPE_CHECKING:
+    from coterie.gateway.channel.connection import Channel, Operation
+
+PUSHES_MAX: Final = 2_000
+"""Limit of events, and of warnings, after one round of the node."""
+
+_WARNING_PART: Final = 3
+"""A session is expiring in the last third of its TTL."""
+
+_LOSSES: Final = frozenset({"expired", "closed", "lost", "revoked"})
+_CHANGES: Final = frozenset({"granted", "released"})
+_CHANGED_KINDS: Final = frozenset({"lock", "semaphore", "ticket", "barrier"})
+
+
+@dataclass(slots=True)
+class _Subscription:
+    """The last renewal of a session, and the cluster time at which to check its deadline."""
+
+    renewal: Operation
+    check_ms: int | None = None
+
+
+class SessionPushes:
+    """The sessions of all channels of a node."""
+
+    def __init__(self, site: ApiHandler) -> None:
+        self._site = site
+        self._node = site.context.node
+        self._subscriptions: dict[str, _Subscription] = {}
+        # Pairs of `check_ms` and session.
+        self._checks = SortedList()
+        # Log position and token of the responses since the last examination.
+        self._responded: dict[tuple[int, int], Channel] = {}
+        self._seen = 0
+        self.close = self._node.on_applied(self._on_applied)
+
+    def subscribe(self, session: str, renewal: Operation) -> None:
+        """Push to the channel of an operation that has opened or renewed the session."""
+        channel = renewal.channel
+        if session in channel.sessions:
+            subscription = self._subscriptions[session]
+            subscription.renewal = renewal
+        else:
+            if not self._subscriptions:
+                self._seen = self._node.machine.index
+            self.unsubscribe(session)
+            if len(channel.sessions) >= SESSIONS_MAX:
+                return
+            channel.sessions.add(session)
+            subscription = self._subscriptions[session] = _Subscription(renewal)
+        if subscription.check_ms is None:
+            self._check(session)
+
+    def unsubscribe(self, session: str) -> None:
+        """Stop the pushes of a session, if there are any."""
+        subscription = self._subscriptions.pop(session, None)
+        if subscription is not None:
+            subscription.renewal.channel.sessions.remove(session)
+            if subscription.check_ms is not None:
+                self._checks.remove((subscription.check_ms, session))
+
+    def responded(self, channel: Channel, index: int, token: int) -> None:
+        """Do not push a grant or a release that the channel has got as a response."""
+        if index > self._seen:
+            self._responded[index, token] = channel
+
+    def _on_applied(self) -> None:
+        if self._subscriptions:
+            self._site.after_responses(self._examine)
+
+    def _examine(self) -> None:
+        """Push the events of new log entries, and the warnings that are due."""
+        machine, left = self._node.machine, PUSHES_MAX
+        for index, events in machine.history.after(self._seen):
+            for seq, event in enumerate(events):
+                subscription = self._subscriptions.get(event.session or "")
+                if subscription is not None and self._is_news(subscription, index, event):
+                    if left:
+                        left -= 1
+                        self._push(subscription, event.what, event_fields(index, seq, event), index)
+                    if event.kind == "session":
+                        self.unsubscribe(event.name)
+        self._seen = machine.index
+        self._responded.clear()
+        for _ in range(PUSHES_MAX):
+            if not self._checks or self._checks[0][0] > machine.now_ms:
+                break
+            self._check(self._checks.pop(0)[1])
+
+    def _is_news(self, subscription: _Subscription, index: int, event: Event) -> bool:
+        if event.what in _CHANGES and event.kind in _CHANGED_KINDS:
+            return self._responded.get((index, event.token)) is not subscription.renewal.channel
+        return event.what in _LOSSES
+
+    def _check(self, id: str) -> None:
+        """Warn if the session is expiring; otherwise schedule the next check."""
+        machine, subscription = self._node.machine, self._subscriptions[id]
+        subscription.check_ms = None
+        session = machine.sessions.get(id)
+        if session is None:
+            self.unsubscribe(id)
+            return
+        check_ms = session.deadline_ms - session.ttl_ms // _WARNING_PART
+        if check_ms > machine.now_ms:
+            subscription.check_ms = check_ms
+            self._checks.add((check_ms, id))
+        else:
+            data = {"session": id, "expires_in_ms": max(0, session.deadline_ms - machine.now_ms)}
+            self._push(subscription, "expiring", data, machine.index)
+
+    def _push(self, subscription: _Subscription, name: str, data: object, index: int) -> None:
+        renewal = subscription.renewal
+        if not renewal.connection.is_writing_held and not renewal.has_new_rights():
+            renewal.channel.push(0, name, data, index)

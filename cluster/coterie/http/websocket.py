@@ -1,0 +1,173 @@
+"""The server's side of a WebSocket, without I/O and without extensions.
+
+Standard: RFC 6455, sections 4.2, 5 and 7.4.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from coterie.http.heads import BadHead, Head
+
+# Opcodes.
+CONTINUATION: Final = 0
+TEXT: Final = 1
+BINARY: Final = 2
+CLOSE: Final = 8
+PING: Final = 9
+PONG: Final = 10
+
+# Close codes.
+NORMAL: Final = 1000
+PROTOCOL_ERROR: Final = 1002
+INVALID_DATA: Final = 1007
+TOO_BIG: Final = 1009
+
+_FINAL: Final = 0x80
+_MASKED: Final = 0x80
+_CONTROL_BYTES_MAX: Final = 125
+_GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+_KEY: Final = re.compile(rb"[A-Za-z0-9+/]{22}==")
+
+
+class BadMessage(ValueError):
+    """The client has violated the protocol. Close the connection with `code`."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+def accept(head: Head, subprotocols: Sequence[str]) -> tuple[bytes, str | None]:
+    """Return the response to an opening handshake, and the subprotocol if the client has offered any.
+
+    Raises:
+        BadHead: the request is not a valid handshake. The message starts with the name of a field.
+    """
+    fields = head.fields
+    if (
+        head.method != "GET"
+        or head.length
+        or head.is_last
+        or fields.get(b"upgrade", b"").lower() != b"websocket"
+        or b"upgrade" not in fields.get(b"connection", b"").lower()
+    ):
+        raise BadHead(
+            "Upgrade: expected a WebSocket handshake; a proxy must pass on Upgrade and Connection"
+        )
+    if fields.get(b"sec-websocket-version") != b"13":
+        raise BadHead("Sec-WebSocket-Version: expected 13")
+    key = fields.get(b"sec-websocket-key", b"")
+    if not _KEY.fullmatch(key):
+        raise BadHead("Sec-WebSocket-Key: expected 16 bytes in base64")
+    digest = hashlib.sha1(key + _GUID, usedforsecurity=False).digest()
+    response = (
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        f"Sec-WebSocket-Accept: {base64.b64encode(digest).decode()}\r\n"
+    )
+    chosen = None
+    if offered := head.field(b"sec-websocket-protocol"):
+        names = map(str.strip, offered.split(","))
+        chosen = next((name for name in names if name in subprotocols), None)
+        if chosen is None:
+            raise BadHead(f"Sec-WebSocket-Protocol: expected one of: {', '.join(subprotocols)}")
+        response += f"Sec-WebSocket-Protocol: {chosen}\r\n"
+    return f"{response}\r\n".encode(), chosen
+
+
+def frame(opcode: int, payload: bytes) -> bytes:
+    """Return a whole message as one frame."""
+    size = len(payload)
+    if size < 126:
+        return struct.pack("!BB", _FINAL | opcode, size) + payload
+    if size < 1 << 16:
+        return struct.pack("!BBH", _FINAL | opcode, 126, size) + payload
+    return struct.pack("!BBQ", _FINAL | opcode, 127, size) + payload
+
+
+def close_frame(code: int, reason: str) -> bytes:
+    """Return the last frame of a connection. A long reason is truncated."""
+    return frame(CLOSE, (code.to_bytes(2) + reason.encode("ascii", "replace"))[:_CONTROL_BYTES_MAX])
+
+
+class FrameReader:
+    """Parses the frames of a client one at a time, so that the caller can limit its work.
+
+    Args:
+        bytes_max: limit of a message, in any number of fragments.
+    """
+
+    __slots__ = ("_buffer", "_bytes_max", "_fragments", "_opcode")
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._buffer = bytearray()
+        # The incomplete message.
+        self._fragments = bytearray()
+        self._opcode: int | None = None
+
+    @property
+    def buffered(self) -> int:
+        """Number of bytes that were not returned yet."""
+        return len(self._buffer) + len(self._fragments)
+
+    def feed(self, data: bytes) -> None:
+        """Add received data."""
+        self._buffer += data
+
+    def next(self) -> tuple[int, bytes] | None:
+        """Parse one frame. The encoding of text is not checked.
+
+        Returns:
+            opcode and payload of a control frame or a complete message; CONTINUATION if the message has
+            further fragments; None if more data is needed.
+
+        Raises:
+            BadMessage: the frame is invalid.
+        """
+        buffer = self._buffer
+        if len(buffer) < 2:
+            return None
+        if not buffer[1] & _MASKED:
+            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked")
+        # With a reserved bit, the opcode is unknown.
+        opcode, is_final = buffer[0] & ~_FINAL, buffer[0] >= _FINAL
+        size, at = buffer[1] & ~_MASKED, 2
+        if size >= 126:
+            at = 4 if size == 126 else 10
+            if len(buffer) < at:
+                return None
+            size = int.from_bytes(buffer[2:at])
+        self._check(opcode, is_final, size)
+        end = at + 4 + size
+        if len(buffer) < end:
+            return None
+        mask = (buffer[at : at + 4] * (size // 4 + 1))[:size]
+        payload = (int.from_bytes(buffer[at + 4 : end]) ^ int.from_bytes(mask)).to_bytes(size)
+        del buffer[:end]
+        if is_final and opcode != CONTINUATION:
+            return opcode, payload
+        self._fragments += payload
+        self._opcode = self._opcode or opcode
+        if not is_final:
+            return CONTINUATION, b""
+        message = self._opcode, bytes(self._fragments)
+        self._opcode = None
+        self._fragments.clear()
+        return message
+
+    def _check(self, opcode: int, is_final: bool, size: int) -> None:
+        if CLOSE <= opcode <= PONG:
+            if not is_final or size > _CONTROL_BYTES_MAX:
+                raise BadMessage(PROTOCOL_ERROR, "a control frame is fragmented or too long")
+        elif opcode > BINARY:
+            raise BadMessage(PROTOCOL_ERROR, "unknown opcode or extension")
+        elif (opcode == CONTINUATION) == (self._opcode is None):
+            raise BadMessage(PROTOCOL_ERROR, "fragments are out of order")
+        elif len(self._fragments) + size > self._bytes_max:
+            raise BadMessage(TOO_BIG, f"the message is longer than {self._bytes_max} bytes")
