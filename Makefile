@@ -119,8 +119,8 @@ fuzz: $(READY) ## our OpenAPI document against a real cluster, at length (EXAMPL
 	@$(BIN)/python -m tests.gateway.openapi_fuzz --examples $(EXAMPLES)
 
 .PHONY: bench
-bench: $(READY) ## measure, and say what was measured
-	@$(BIN)/python -m benchmarks.run
+bench: $(READY) programs ## compare with etcd, ZooKeeper, Redis and beanstalkd (ARGS="--only locks")
+	@$(BIN)/python -m benchmarks.run $(ARGS)
 
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs
 

@@ -1,4 +1,4 @@
-"""The compared clusters: three processes each on the loopback interface.
+"""The compared systems: one process for each node, on the loopback interface.
 
 All calls block, and must come from the main thread (see `processes.dies_with_us`).
 """
@@ -9,9 +9,10 @@ import http.client
 import json
 import os
 import random
+import re
 import secrets
 import shutil
-import signal
+import socket
 import subprocess
 import sys
 import time
@@ -21,7 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks import processes
+from benchmarks import processes, programs
+from tests.tools import debian_programs
 
 REPOSITORY = Path(__file__).parents[1]
 NODES = 3
@@ -44,16 +46,22 @@ class Seen:
 
 
 class Contender(ABC):
-    """A cluster of three nodes, numbered from 0."""
+    """A cluster whose nodes are numbered from 0.
+
+    Attributes:
+        warmup_s: time under load that it needs once to reach its speed.
+    """
 
     name: str
+    nodes = NODES
+    warmup_s = 0.0
 
     def __init__(self, folder: Path, rng: random.Random):
         self.folder = folder / self.name
         self.folder.mkdir()
-        self.ports = processes.free_ports(NODES, rng)
-        self.peer_ports = processes.free_ports(NODES, rng)
-        self._processes: list[subprocess.Popen[bytes] | None] = [None] * NODES
+        self.ports = processes.free_ports(self.nodes, rng)
+        self.peer_ports = processes.free_ports(self.nodes, rng)
+        self._processes: list[subprocess.Popen[bytes] | None] = [None] * self.nodes
 
     @property
     @abstractmethod
@@ -72,9 +80,18 @@ class Contender(ABC):
             OSError: it does not respond.
         """
 
-    @abstractmethod
     def hand_over(self, leader: int, to: int) -> tuple[str, str, bytes]:
         """Return method, path and body of a request for a leadership transfer."""
+        raise NotImplementedError
+
+    def port_for(self, client: str, number: int) -> int:
+        """Return the port of a node for a client; see `load.Plan`."""
+        return self.ports[number]
+
+    @classmethod
+    def missing(cls) -> str | None:
+        """Return the Debian packages to install; None if the system can run."""
+        return None
 
     def environment(self) -> dict[str, str]:
         """Return the environment of a node, without any settings."""
@@ -92,7 +109,7 @@ class Contender(ABC):
 
     def start(self) -> int:
         """Start all nodes that are not running, and return the leader when all agree."""
-        for number in range(NODES):
+        for number in range(self.nodes):
             if self._processes[number] is None:
                 self.start_node(number)
         return self.settled()
@@ -114,22 +131,14 @@ class Contender(ABC):
         self._processes[number] = None
         process.wait()
 
-    def pause(self) -> None:
-        """Pause all nodes, so that they do not disturb the measured cluster."""
-        self._signal(signal.SIGSTOP)
-
-    def resume(self) -> None:
-        """Resume paused nodes. Use `settled` to wait until they are stable."""
-        self._signal(signal.SIGCONT)
-
-    def _signal(self, number: signal.Signals) -> None:
+    def signal(self, number: int) -> None:
+        """Send a signal to all nodes."""
         for process in self._processes:
             if process is not None:
                 process.send_signal(number)
 
     def stop(self) -> None:
         """Stop all nodes."""
-        self.resume()
         for process in self._processes:
             if process is not None and process.poll() is None:
                 process.terminate()
@@ -181,9 +190,15 @@ class Contender(ABC):
         said: dict[str, Any] = json.loads(data) if data else {}
         return said
 
+    def ask_text(self, number: int, request: bytes) -> str:
+        """Send a request to a node, and return all text until it closes the connection."""
+        with socket.create_connection(("127.0.0.1", self.ports[number]), ASK_TIMEOUT_S) as link:
+            link.sendall(request)
+            return link.makefile().read()
+
     def _agreed(self) -> int | None:
         seen = []
-        for number in range(NODES):
+        for number in range(self.nodes):
             try:
                 seen.append(self.look(number))
             except OSError:
@@ -202,7 +217,7 @@ class Contender(ABC):
 
     def _story(self, what: str) -> str:
         lines = [f"{self.name}: {what}"]
-        for number in range(NODES):
+        for number in range(self.nodes):
             log = self.log(number)
             tail = log.read_text(errors="replace").splitlines()[-8:] if log.exists() else []
             lines += [f"  node {number}: {line}" for line in tail]
@@ -210,29 +225,46 @@ class Contender(ABC):
 
 
 class Coterie(Contender):
-    """Three processes of `coterie serve` from this checkout, with default settings."""
+    """Three processes of `coterie serve`, with default settings and the front for beanstalkd."""
 
     name = "coterie"
 
-    def __init__(self, folder: Path, rng: random.Random, wrapper: Sequence[str] = ()):
+    def __init__(
+        self,
+        folder: Path,
+        rng: random.Random,
+        *,
+        checkout: Path = REPOSITORY,
+        wrapper: Sequence[str] = (),
+    ):
         """Create a cluster that is not running.
 
         Args:
+            checkout: has the code of the nodes and the SDK.
             wrapper: arguments for Python instead of `-m coterie`; `{node}` is the number of the
                 node.
         """
+        if checkout != REPOSITORY:
+            self.name = "other checkout"
         super().__init__(folder, rng)
+        self._sources = str(checkout.resolve() / "cluster")
+        self._job_ports = processes.free_ports(self.nodes, rng)
         self._wrapper = wrapper or ("-m", "coterie")
         self._secret = secrets.token_hex(16)
 
     @property
     def version(self) -> str:
-        from coterie import __version__  # noqa: PLC0415 - etcd can be measured without it
+        return f"Coterie {self.ask(0, 'GET', '/v1/cluster')['nodes'][0]['version']}"
 
-        return f"Coterie {__version__}"
+    def port_for(self, client: str, number: int) -> int:
+        return (self._job_ports if client == "beanstalk" else self.ports)[number]
 
     def environment(self) -> dict[str, str]:
-        return {**super().environment(), "COTERIE_SECRET": self._secret}
+        return {
+            **super().environment(),
+            "COTERIE_SECRET": self._secret,
+            "PYTHONPATH": self._sources,
+        }
 
     def command(self, number: int) -> Sequence[str]:
         peers = ",".join(f"n{i}=127.0.0.1:{port}" for i, port in enumerate(self.peer_ports))
@@ -246,6 +278,8 @@ class Coterie(Contender):
             *("--http", f"127.0.0.1:{self.ports[number]}"),
             *("--listen", f"127.0.0.1:{self.peer_ports[number]}"),
             *("--peers", peers),
+            *("--front-beanstalkd", f"127.0.0.1:{self._job_ports[number]}"),
+            *("--bootstrap", "on"),
         )
 
     def look(self, number: int) -> Seen | None:
@@ -263,15 +297,9 @@ class Etcd(Contender):
 
     name = "etcd"
 
-    @staticmethod
-    def is_installed() -> bool:
-        """Return whether `etcd` is on PATH."""
-        return shutil.which("etcd") is not None
-
     @property
     def version(self) -> str:
-        said = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True)
-        return said.stdout.splitlines()[0].replace("Version: ", "")
+        return f"etcd {self.ask(0, 'GET', '/version')['etcdserver']}"
 
     def command(self, number: int) -> Sequence[str]:
         client = f"http://127.0.0.1:{self.ports[number]}"
@@ -280,7 +308,7 @@ class Etcd(Contender):
             f"n{i}=http://127.0.0.1:{port}" for i, port in enumerate(self.peer_ports)
         )
         return (
-            "etcd",
+            str(programs.etcd()),
             *("--name", f"n{number}"),
             *("--data-dir", str(self.folder / f"n{number}")),
             *("--listen-client-urls", client),
@@ -305,3 +333,96 @@ class Etcd(Contender):
         assert target is not None
         body = json.dumps({"targetID": target.node}).encode()
         return "POST", "/v3/maintenance/transfer-leadership", body
+
+
+class ZooKeeper(Contender):
+    """Three processes of Debian's ZooKeeper, with the settings of its example configuration."""
+
+    name = "zookeeper"
+    warmup_s = 10.0  # For the compiler of the Java VM.
+    _JARS = ("/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-nop.jar")
+
+    def __init__(self, folder: Path, rng: random.Random):
+        super().__init__(folder, rng)
+        ports = zip(self.peer_ports, processes.free_ports(self.nodes, rng), strict=True)
+        servers = [f"server.{i}=127.0.0.1:{log}:{votes}" for i, (log, votes) in enumerate(ports, 1)]
+        for number, port in enumerate(self.ports):
+            data = self.folder / f"n{number}"
+            data.mkdir()
+            (data / "myid").write_text(str(number + 1))
+            settings = (
+                *("tickTime=2000", "initLimit=10", "syncLimit=5", "admin.enableServer=false"),
+                *(f"dataDir={data}", f"clientPort={port}", "clientPortAddress=127.0.0.1", *servers),
+            )
+            (data / "zoo.cfg").write_text("\n".join(settings))
+
+    @classmethod
+    def missing(cls) -> str | None:
+        is_there = shutil.which("java") and Path(cls._JARS[0]).exists()
+        return None if is_there else "default-jre-headless libzookeeper-java"
+
+    @property
+    def version(self) -> str:
+        return f"ZooKeeper {_version_in(self.ask_text(0, b'srvr'))}"
+
+    def command(self, number: int) -> Sequence[str]:
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        return ("java", "-cp", ":".join(self._JARS), main, f"{self.folder}/n{number}/zoo.cfg")
+
+    def look(self, number: int) -> Seen | None:
+        # A follower does not report which node is the leader.
+        reports = [self.ask_text(node, b"srvr") for node in range(self.nodes)]
+        for node, report in enumerate(reports):
+            if "Mode: leader" in report and "Mode: " in reports[number]:
+                return Seen(str(number), str(node), 0)
+        return None
+
+
+class SingleNode(Contender):
+    """A system without replication.
+
+    Attributes:
+        name: of its program, and of its Debian package.
+        status_request: its response contains the version.
+    """
+
+    nodes = 1
+    status_request: bytes
+
+    @classmethod
+    def missing(cls) -> str | None:
+        return None if debian_programs.find(cls.name) else cls.name
+
+    @property
+    def version(self) -> str:
+        return f"{self.name} {_version_in(self.ask_text(0, self.status_request))}"
+
+    def look(self, number: int) -> Seen | None:
+        return Seen("0", "0", 0) if self.ask_text(number, self.status_request) else None
+
+
+class Redis(SingleNode):
+    """Redis with default settings, so it responds before a write is on disk."""
+
+    name = "redis-server"
+    status_request = b"INFO server\r\nQUIT\r\n"
+
+    def command(self, number: int) -> Sequence[str]:
+        address = ("--bind", "127.0.0.1", "--port", str(self.ports[number]))
+        return (str(debian_programs.find(self.name)), *address, "--dir", str(self.folder))
+
+
+class Beanstalkd(SingleNode):
+    """beanstalkd with a log that is synced after every write."""
+
+    name = "beanstalkd"
+    status_request = b"stats\r\nquit\r\n"
+
+    def command(self, number: int) -> Sequence[str]:
+        address = ("-l", "127.0.0.1", "-p", str(self.ports[number]))
+        return (str(debian_programs.find(self.name)), *address, "-b", str(self.folder), "-f0")
+
+
+def _version_in(status: str) -> str:
+    found = re.search(r'version: ?"?([\d.]+)', status)
+    return "of an unknown version" if found is None else found[1]

@@ -47,9 +47,6 @@ class Dialect(Protocol):
     def release(self, session: str, name: str, grant: str) -> bytes:
         """Return a request that releases the lock."""
 
-    def released(self, status: int, body: bytes) -> bool:
-        """Return whether the lock was released."""
-
 
 class CoterieDialect:
     """The HTTP API of Coterie."""
@@ -82,9 +79,6 @@ class CoterieDialect:
         body = b'{"session":"%b","token":%b}' % (session.encode(), grant.encode())
         return request("POST", f"/v1/locks/{name}/release", body)
 
-    def released(self, status: int, body: bytes) -> bool:
-        return status == 200
-
 
 class EtcdDialect:
     """The JSON gateway of etcd: leases and the lock service."""
@@ -116,9 +110,6 @@ class EtcdDialect:
 
     def release(self, session: str, name: str, grant: str) -> bytes:
         return request("POST", "/v3/lock/unlock", b'{"key":"%b"}' % grant.encode())
-
-    def released(self, status: int, body: bytes) -> bool:
-        return status == 200
 
 
 DIALECTS: dict[str, Dialect] = {"coterie": CoterieDialect(), "etcd": EtcdDialect()}

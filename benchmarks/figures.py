@@ -8,37 +8,9 @@ import platform
 import subprocess
 import tempfile
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from time import perf_counter_ns
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Latency:
-    """Latencies in milliseconds."""
-
-    count: int
-    mean: float
-    p50: float
-    p90: float
-    p99: float
-    max: float
-
-
-def summary(latencies_ns: Iterable[int]) -> Latency | None:
-    """Return a summary; None if there are no latencies."""
-    ordered = sorted(latencies_ns)
-    if not ordered:
-        return None
-    return Latency(
-        count=len(ordered),
-        mean=sum(ordered) / len(ordered) / 1e6,
-        p50=percentile(ordered, 0.5) / 1e6,
-        p90=percentile(ordered, 0.9) / 1e6,
-        p99=percentile(ordered, 0.99) / 1e6,
-        max=ordered[-1] / 1e6,
-    )
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None).prctl
+_libc = ctypes.CDLL(None)
 
 
 def dies_with_us() -> Callable[[], None]:
@@ -26,7 +26,7 @@ def dies_with_us() -> Callable[[], None]:
     parent = os.getpid()
 
     def prepare() -> None:
-        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(128 + signal.SIGKILL)
 
@@ -92,8 +92,10 @@ def go_before_others() -> None:
 
 def cpu_s(pid: int) -> float:
     """Return the CPU time of a process since its start."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+    clock = ctypes.c_int()
+    if error := _libc.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def machine_busy_s() -> float:
@@ -102,10 +104,3 @@ def machine_busy_s() -> float:
         int, Path("/proc/stat").read_text().partition("\n")[0].split()[1:]
     )
     return (user + nice + system + irq + softirq) / TICKS_PER_S
-
-
-def busy_share(window_s: float) -> float:
-    """Measure the CPU usage of the machine for a while; 1.0 means that all processors are busy."""
-    before = machine_busy_s()
-    time.sleep(window_s)
-    return (machine_busy_s() - before) / window_s / (os.cpu_count() or 1)

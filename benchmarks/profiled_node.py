@@ -1,27 +1,18 @@
-"""Run a node under cProfile: `python -m benchmarks.profiled_node OUTPUT serve …`.
+"""Run a node that can be profiled: `python -m benchmarks.profiled_node OUTPUT serve …`.
 
-The profile is written when the node stops.
+SIGRTMIN starts cProfile, and SIGRTMAX stops it and writes the profile.
 """
 
 from __future__ import annotations
 
 import cProfile
+import signal
 import sys
 
-
-def main() -> None:
-    """Run `coterie` with the other arguments under the profiler."""
-    output = sys.argv.pop(1)
-    from coterie.cli import main as coterie  # noqa: PLC0415 - its imports are no part of service
-
-    profile = cProfile.Profile()
-    profile.enable()
-    try:
-        coterie()
-    finally:
-        profile.disable()
-        profile.dump_stats(output)
-
+from coterie.cli import main
 
 if __name__ == "__main__":
+    output, profile = sys.argv.pop(1), cProfile.Profile(builtins=False)
+    signal.signal(signal.SIGRTMIN, lambda *_: profile.enable())
+    signal.signal(signal.SIGRTMAX, lambda *_: profile.dump_stats(output))
     main()

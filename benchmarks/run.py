@@ -11,12 +11,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NoReturn
 
 from benchmarks import (
-    ceilings,
     failover,
     figures,
     machine,
@@ -26,11 +26,24 @@ from benchmarks import (
     throughput,
     ttl,
 )
-from benchmarks.contenders import REPOSITORY, Contender, Coterie, Etcd
+from benchmarks.contenders import REPOSITORY, Beanstalkd, Contender, Coterie, Etcd, Redis, ZooKeeper
+from benchmarks.throughput import AT_LEADER, CASES, Setup
 
-NAMES = ("locks", "ceilings", "ttl", "failover", "handover", "machine", "restart", "profile")
-DEFAULT_NAMES = NAMES[:-3]
-WITHOUT_CLUSTER = {"machine", "restart", "profile"}
+SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
+    "idle": (Coterie, Etcd, ZooKeeper),
+    "locks": (Coterie, Etcd, ZooKeeper, Redis),
+    "jobs": (Coterie, Beanstalkd),
+    "ttl": (Coterie,),
+    "failover": (Coterie, Etcd),
+    "handover": (Coterie, Etcd),
+    "cpu": (Coterie,),
+    "machine": (),
+    "restart": (),
+    "profile": (),
+}
+"""The benchmarks, and the systems that must run for each."""
+
+DEFAULT_NAMES = ("idle", "locks", "jobs", "ttl", "failover", "handover")
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs", "overlayfs")
 SETTLE_S = 1.0
 
@@ -50,31 +63,25 @@ def main() -> None:
         except KeyboardInterrupt:
             sys.exit("interrupted; every process has been ended")
     options.out.parent.mkdir(parents=True, exist_ok=True)
-    options.out.write_text(json.dumps(report, indent=1))
+    options.out.write_text(json.dumps(report, indent=1, default=asdict))
     print(f"\nfigures: {options.out}")
 
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.run",
-        description="Measure Coterie beside etcd on this machine. See benchmarks/README.md.",
+        description="Measure Coterie beside other systems on this machine. See benchmarks/README.md.",
     )
-    parser.add_argument("--only", action="append", choices=NAMES, help="may be given repeatedly")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measured window [3]")
-    parser.add_argument("--rounds", type=int, default=3, help="of lock cycles [3]")
+    parser.add_argument("--only", action="append", choices=SYSTEMS, help="may be given repeatedly")
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement [2]")
+    parser.add_argument("--rounds", type=int, default=3, help="of lock and job cycles [3]")
     parser.add_argument("--kills", type=int, default=20, help="kills, and hand-overs [20]")
+    parser.add_argument("--alone", action="store_true", help="without other systems")
     parser.add_argument(
-        "--connections",
-        type=lambda text: tuple(int(part) for part in text.split(",")),
-        default=throughput.CONNECTIONS,
-        help="of the lock cycles [1,16,64,256]",
-    )
-    parser.add_argument("--without-etcd", action="store_true", help="Coterie alone")
-    parser.add_argument(
-        "--patience",
-        type=float,
-        default=0.0,
-        help="seconds each cell of lock cycles may wait for, or repeat towards, a quiet machine [0]",
+        "--beside",
+        type=Path,
+        metavar="CHECKOUT",
+        help="another version of Coterie, for cpu and profile",
     )
     parser.add_argument(
         "--realtime",
@@ -90,33 +97,48 @@ def _options() -> argparse.Namespace:
         default=REPOSITORY / "benchmarks" / "results" / "bench.json",
         help="JSON file [benchmarks/results/bench.json]",
     )
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.beside and not (options.beside / "cluster" / "coterie").is_dir():
+        parser.error(
+            f"--beside: {options.beside} is not a checkout; create one with `git worktree add`"
+        )
+    return options
 
 
 def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) -> dict[str, Any]:
     names = options.only or DEFAULT_NAMES
     rng = random.Random(secrets.randbits(64))
-    contenders: list[Contender] = [Coterie(folder, rng)]
-    if options.without_etcd:
-        pass
-    elif Etcd.is_installed():
-        contenders.append(Etcd(folder, rng))
-    else:
-        print("etcd is not installed (Debian: apt-get install etcd-server); Coterie runs alone.\n")
-    versions = [contender.version for contender in contenders]
     facts["realtime"] = options.realtime
-    report: dict[str, Any] = {"machine": facts, "versions": versions}
-    _say_machine(facts, versions)
-    try:
-        if set(names) - WITHOUT_CLUSTER:
-            for contender in contenders:
-                contender.start()
-            # Wait for elections and the first snapshots.
-            time.sleep(SETTLE_S)
-        if "ceilings" in names:
-            _ceilings(options, folder, rng, contenders[0], report)
-        if "locks" in names:
-            _locks(options, contenders, report)
+    with ExitStack() as stack:
+        kinds = dict.fromkeys(kind for name in names for kind in SYSTEMS[name])
+        systems = {kind: kind(folder, rng) for kind in kinds if _is_used(kind, options)}
+        others = (
+            [Coterie(folder, rng, checkout=options.beside)]
+            if options.beside and "cpu" in names
+            else []
+        )
+        running = [*others, *systems.values()]
+        for contender in running:
+            stack.callback(contender.stop)
+            _progress(f"starting {contender.name}")
+            contender.start()
+        versions = [contender.version for contender in running]
+        report: dict[str, Any] = {"machine": facts, "versions": versions}
+        _say_machine(facts, versions)
+        time.sleep(SETTLE_S)
+        if "idle" in names or "cpu" in names:
+            report["idle"] = throughput.measure_idle(running)
+            _say("Idle", throughput.report_idle(report["idle"]))
+        for name, title, setups in (
+            ("locks", "Lock cycles", _LOCKS),
+            ("jobs", "Job cycles", _JOBS),
+        ):
+            if name in names:
+                report[name] = _cycles(options, _setups(setups, systems))
+                _say(title, throughput.report(report[name]))
+        if "cpu" in names:
+            report["cpu"] = _cpu(options, [*others, systems[Coterie]])
+        contenders = [systems[kind] for kind in SYSTEMS["failover"] if kind in systems]
         if "ttl" in names:
             report["endings"] = ttl.measure(contenders[0], rng)
             _say("Time to live", ttl.report(report["endings"]))
@@ -126,9 +148,6 @@ def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) ->
         if "failover" in names:
             _alternate(options, contenders, report, "kills", failover.kill_leader)
             _say("Unavailability", failover.report_gaps(report["kills"], _named(contenders)))
-    finally:
-        for contender in contenders:
-            contender.stop()
     if "machine" in names:
         report["costs"] = machine.measure(_progress)
         _say("The state", machine.report(report["costs"]))
@@ -136,59 +155,57 @@ def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) ->
         report["restarts"] = [machine_restart.measure(folder, _progress)]
         _say("A node with a million jobs", machine_restart.report(report["restarts"][0]))
     if "profile" in names:
-        report["profiles"] = profiles.measure(folder, max(5.0, options.seconds), rng)
-        _say("Profile", profiles.report(report["profiles"]))
-    return {
-        key: [asdict(one) for one in value] if key in _LISTS else value
-        for key, value in report.items()
-    }
+        for checkout in filter(None, (options.beside, REPOSITORY)):
+            report["profile"] = profiles.measure(folder, checkout, options.seconds, rng)
+            _say(f"Profile of {checkout}", profiles.report(report["profile"]))
+    return report
 
 
-_LISTS = (
-    "locks",
-    "ceilings",
-    "endings",
-    "handovers",
-    "kills",
-    "costs",
-    "restarts",
-    "profiles",
+# As `Setup`. The others are compared with the first one.
+_LOCKS = (
+    ("{version}, Go client", Etcd, "etcd", CASES),
+    ("Coterie, HTTP from Go", Coterie, "coterie-http", CASES),
+    ("Coterie, Python SDK", Coterie, "coterie-sdk", CASES),
+    ("{version}, kazoo", ZooKeeper, "kazoo", AT_LEADER),
+    ("{version}, redis-py (not replicated, no sync)", Redis, "redis-py", AT_LEADER),
+)
+_JOBS = (
+    ("{version} -f0 (not replicated)", Beanstalkd, "beanstalk", AT_LEADER),
+    ("Coterie, same client", Coterie, "beanstalk", AT_LEADER),
 )
 
 
-def _locks(
-    options: argparse.Namespace, contenders: Sequence[Contender], report: dict[str, Any]
-) -> None:
-    report["locks"] = []
-    for cell in throughput.measure(
-        contenders,
-        seconds=options.seconds,
-        rounds=options.rounds,
-        connections=options.connections,
-        patience_s=options.patience,
-    ):
-        report["locks"].append(cell)
-        _progress(
-            f"round {cell.round} {cell.contender:8}{cell.connections:5} {cell.placement:7}"
-            f"{cell.cycles_per_s:9,.0f} cycles/s, others {cell.strangers:.0%}"
-        )
-    _say("Lock cycles", throughput.report(report["locks"], _named(contenders)))
+def _is_used(kind: type[Contender], options: argparse.Namespace) -> bool:
+    if options.alone:
+        return kind is Coterie
+    if packages := kind.missing():
+        print(f"{kind.name} is skipped; to install it on Debian: apt-get install {packages}\n")
+    return not packages
 
 
-def _ceilings(
-    options: argparse.Namespace,
-    folder: Path,
-    rng: random.Random,
-    coterie: Contender,
-    report: dict[str, Any],
-) -> None:
-    report["ceilings"] = [
-        ceilings.of_tool(folder, options.seconds, rng),
-        *ceilings.of_node(coterie, folder, options.seconds),
+def _setups(rows: Sequence[tuple], systems: dict[type[Contender], Contender]) -> list[Setup]:
+    return [
+        Setup(title.format(version=systems[kind].version), systems[kind], client, cases)
+        for title, kind, client, cases in rows
+        if kind in systems
     ]
-    if len(report["ceilings"]) == 1:
-        print("wrk is not installed (Debian: apt-get install wrk); no ceilings of one node.")
-    _say("Ceilings", ceilings.report(report["ceilings"]))
+
+
+def _cycles(options: argparse.Namespace, setups: Sequence[Setup]) -> list[throughput.Cell]:
+    cells = []
+    for cell in throughput.measure(setups, seconds=options.seconds, rounds=options.rounds):
+        cells.append(cell)
+        _progress(f"{cell.title}, {cell.case}: {cell.cycles_per_s:,.0f} cycles/s")
+    return cells
+
+
+def _cpu(options: argparse.Namespace, versions: Sequence[Contender]) -> dict[str, object]:
+    found = {}
+    for client, cases in (("coterie-http", AT_LEADER), ("coterie-sdk", CASES[:1])):
+        found[client] = _cycles(options, [Setup(one.name, one, client, cases) for one in versions])
+        compared = ("leader_us", "follower_us", "cycles_per_s")
+        _say(f"CPU time with {client}", throughput.report(found[client], compared))
+    return found
 
 
 def _alternate(
@@ -211,7 +228,7 @@ def _named(contenders: Sequence[Contender]) -> list[str]:
 
 def _say_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
     print("# Benchmarks\n")
-    print(f"- {', '.join(versions)}; three nodes each, three processes, loopback, syncing")
+    print(f"- {', '.join(versions)}")
     for key, value in facts.items():
         print(f"- {key.replace('_', ' ')}: {value}")
     if facts["file_system"] in MEMORY_FILE_SYSTEMS:

@@ -1,8 +1,7 @@
-"""Lock cycles per second of each system, with clients at the leader or at all nodes.
+"""Cycles per second, latency and CPU time of several systems, each with the client that its users have.
 
-The systems alternate in each round, and the order changes from round to round, so that changes of
-the machine affect both. Ratios compare measurements of the same round. The other cluster is paused,
-because idle clusters use different amounts of CPU time.
+The systems alternate, and their order is reversed in every round, so that changes of the machine affect
+all of them. Ratios compare measurements of the same round.
 """
 
 from __future__ import annotations
@@ -14,301 +13,183 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
-from statistics import median
+from statistics import fmean, median
+from typing import NamedTuple
 
-from benchmarks import figures, processes
-from benchmarks.contenders import NODES, REPOSITORY, Contender
-from benchmarks.load import Plan
+from benchmarks import figures, load, processes, programs
+from benchmarks.contenders import REPOSITORY, Contender
 
-CONNECTIONS = (1, 16, 64, 256)
-PLACEMENTS = ("leader", "spread")
-CELL_S_MAX = 60.0
-QUIET_WINDOW_S = 0.3
-QUIET_SHARE_MAX = 0.08
-"""The idle clusters need about half of this."""
-DISTURBED_SHARE_MAX = 0.1
+IDLE_S = 5.0
+
+
+class Case(NamedTuple):
+    """A kind of load: the number of workers, and the nodes that they use."""
+
+    in_flight: int
+    at: str
+
+    def __str__(self) -> str:
+        return f"{self.in_flight} in flight at {self.at}"
+
+
+AT_LEADER = (Case(64, "the leader"), Case(1, "the leader"))
+CASES = (*AT_LEADER, Case(64, "all nodes"), Case(1, "a follower"))
+
+
+class Setup(NamedTuple):
+    """A system with a client (see `load.Plan`), and the cases in which it is measured."""
+
+    title: str
+    contender: Contender
+    client: str
+    cases: Sequence[Case] = CASES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cell:
-    """One measurement. Latencies are in milliseconds, CPU times in microseconds per cycle.
+    """One measurement. CPU times are in microseconds per cycle.
 
     Attributes:
-        follower_us: mean of the followers.
-        strangers: share of the CPU time that other processes and the kernel used.
-        is_steady: the leader did not change.
+        p50_ms, p99_ms: latency of the first request of a cycle.
+        follower_us: mean of the followers; 0 if there are none.
+        others: share of the machine's CPU time that other processes and the kernel used.
     """
 
-    contender: str
-    placement: str
-    connections: int
-    round: int
+    title: str
+    case: Case
     cycles_per_s: float
-    acquire_p50: float
-    acquire_p99: float
-    cycle_p50: float
-    cycle_p99: float
-    errors: dict[str, int]
+    p50_ms: float
+    p99_ms: float
     leader_us: float
     follower_us: float
-    tool_us: float
-    leader_load: float
-    strangers: float
-    load_average: float
-    is_steady: bool
+    client_us: float
+    others: float
 
 
-def measure(
-    contenders: Sequence[Contender],
-    *,
-    seconds: float,
-    rounds: int,
-    connections: Sequence[int] = CONNECTIONS,
-    patience_s: float = 0.0,
-) -> Iterator[Cell]:
-    """Run all measurements, with alternating systems.
-
-    Args:
-        patience_s: maximum time to wait for an idle machine, and to repeat disturbed measurements.
-            The least disturbed one counts.
-    """
+def measure(setups: Sequence[Setup], *, seconds: float, rounds: int) -> Iterator[Cell]:
+    """Run all measurements, with alternating systems."""
+    for setup in setups:
+        if setup.contender.warmup_s:
+            measure_one(setup, CASES[0], setup.contender.warmup_s, warmup_s=0.0)
     for number in range(rounds):
-        ordered = list(contenders) if number % 2 == 0 else list(reversed(contenders))
-        for count in connections:
-            for placement in PLACEMENTS:
-                for contender in ordered:
-                    plan = (contender, placement, count, number, seconds)
-                    yield _alone(contenders, plan, patience_s)
+        for case in CASES:
+            for setup in reversed(setups) if number % 2 else setups:
+                if case in setup.cases:
+                    yield measure_one(setup, case, seconds, warmup_s=seconds / 5)
 
 
-def _alone(
-    contenders: Sequence[Contender],
-    plan: tuple[Contender, str, int, int, float],
-    patience_s: float,
-) -> Cell:
-    """Run a measurement while the other clusters are paused."""
-    others = [contender for contender in contenders if contender is not plan[0]]
-    for other in others:
-        other.pause()
-    try:
-        return _quietest(plan, patience_s)
-    finally:
-        for other in others:
-            other.resume()
-            other.settled()
-
-
-def _quietest(plan: tuple[Contender, str, int, int, float], patience_s: float) -> Cell:
-    """Run a measurement on an idle machine, and repeat it if it was disturbed."""
-    deadline = time.monotonic() + patience_s
-    best: Cell | None = None
-    while True:
-        while processes.busy_share(QUIET_WINDOW_S) > QUIET_SHARE_MAX:
-            if time.monotonic() >= deadline:
-                break
-        cell = _cell(*plan)
-        if best is None or cell.strangers < best.strangers:
-            best = cell
-        if best.strangers <= DISTURBED_SHARE_MAX or time.monotonic() >= deadline:
-            return best
-
-
-def run_load(plan: Plan) -> dict[str, object]:
-    """Run the load generator.
+def measure_one(setup: Setup, case: Case, seconds: float, *, warmup_s: float) -> Cell:
+    """Run a load generator once.
 
     Raises:
-        RuntimeError: it failed; the message has its output.
+        RuntimeError: a request failed, or the leader changed.
     """
-    done = subprocess.run(
-        [sys.executable, "-m", "benchmarks.load"],
-        input=json.dumps(asdict(plan)),
-        capture_output=True,
-        text=True,
-        check=False,
-        cwd=REPOSITORY,
-        timeout=CELL_S_MAX + plan.seconds,
-        preexec_fn=processes.dies_with_us(),
-        process_group=0,
-    )
-    if done.returncode:
-        raise RuntimeError(f"load tool: {done.stderr.strip()[-2000:]}")
-    result: dict[str, object] = json.loads(done.stdout)
-    return result
-
-
-def _cell(
-    contender: Contender, placement: str, connections: int, number: int, seconds: float
-) -> Cell:
+    contender = setup.contender
     leader = contender.settled()
-    # The leader is the last one, so that a single client uses a follower.
-    others = [(leader + 1 + step) % NODES for step in range(NODES)]
-    at = [leader] if placement == "leader" else others
-    result = run_load(
-        Plan(
-            dialect=contender.name,
-            ports=[contender.ports[node] for node in at],
-            connections=connections,
-            seconds=seconds,
-            pids={str(node): contender.pid(node) for node in range(NODES)},
-        )
+    nodes = [(leader + step) % contender.nodes for step in range(contender.nodes)]
+    used = {"the leader": nodes[:1], "a follower": nodes[1:2], "all nodes": nodes}[case.at]
+    plan = load.Plan(
+        client=setup.client,
+        ports=[contender.port_for(setup.client, node) for node in used],
+        in_flight=case.in_flight,
+        seconds=seconds,
+        warmup_s=warmup_s,
     )
-    return _judged(result, contender, placement, connections, number, leader)
-
-
-def _judged(
-    result: dict[str, object],
-    contender: Contender,
-    placement: str,
-    connections: int,
-    number: int,
-    leader: int,
-) -> Cell:
-    cycles, took = int(str(result["cycles"])), float(str(result["seconds"]))
-    spent = result["cpu_s"]
-    assert isinstance(spent, dict)
-    acquire, cycle = (_latency(result[key]) for key in ("acquire", "cycle"))
-    per_cycle = 1e6 / cycles if cycles else 0.0
-    errors = result["errors"]
-    assert isinstance(errors, dict)
+    latencies, (machine_s, *cpu_s) = _run(plan, contender, nodes)
+    if contender.settled() != leader:
+        raise RuntimeError(f"{setup.title}: the leader changed; use a machine with less load")
+    client_us, leader_us, *followers_us = (spent * 1e6 / len(latencies) for spent in cpu_s)
     return Cell(
-        contender=contender.name,
-        placement=placement,
-        connections=connections,
-        round=number,
-        cycles_per_s=cycles / took,
-        acquire_p50=acquire["p50"],
-        acquire_p99=acquire["p99"],
-        cycle_p50=cycle["p50"],
-        cycle_p99=cycle["p99"],
-        errors=errors,
-        leader_us=spent[str(leader)] * per_cycle,
-        follower_us=sum(spent[str(node)] for node in range(NODES) if node != leader)
-        / (NODES - 1)
-        * per_cycle,
-        tool_us=float(str(result["tool_cpu_s"])) * per_cycle,
-        leader_load=spent[str(leader)] / took,
-        strangers=float(str(result["strangers_s"])) / took / (os.cpu_count() or 1),
-        load_average=os.getloadavg()[0],
-        is_steady=contender.settled() == leader,
+        title=setup.title,
+        case=case,
+        cycles_per_s=len(latencies) / seconds,
+        p50_ms=figures.percentile(latencies, 0.5) / 1e6,
+        p99_ms=figures.percentile(latencies, 0.99) / 1e6,
+        leader_us=leader_us,
+        follower_us=fmean(followers_us or [0]),
+        client_us=client_us,
+        others=max(0.0, machine_s - sum(cpu_s)) / seconds / (os.cpu_count() or 1),
     )
 
 
-def _latency(value: object) -> dict[str, float]:
-    return value if isinstance(value, dict) else {"p50": float("nan"), "p99": float("nan")}
+def _run(plan: load.Plan, contender: Contender, nodes: list[int]) -> tuple[list[int], list[float]]:
+    """Return the sorted latencies, and the CPU seconds of the machine, the client and each node."""
+    in_python = plan.client in load.CLIENTS
+    program = [sys.executable, "-m", load.__name__] if in_python else [programs.load_generator()]
+    with subprocess.Popen(
+        [*program, json.dumps(asdict(plan))],
+        stdout=subprocess.PIPE,
+        cwd=REPOSITORY,
+        env=contender.environment(),
+        preexec_fn=processes.dies_with_us(),  # noqa: PLW1509 - we have one thread
+    ) as client:
+        pids = [client.pid, *map(contender.pid, nodes)]
+        readings = []
+        for _ in ("started", "ended"):
+            client.stdout.readline()
+            readings.append([processes.machine_busy_s(), *map(processes.cpu_s, pids)])
+        output = client.stdout.read()
+    if client.returncode or not (latencies := json.loads(output)):
+        raise RuntimeError(f"the client {plan.client} failed, or completed no cycle")
+    return sorted(latencies), [after - before for before, after in zip(*readings, strict=True)]
 
 
-def report(cells: Sequence[Cell], contenders: Sequence[str]) -> str:
-    """Return the tables: medians of all rounds, and ratios."""
-    return "\n\n".join((_table(cells, contenders), *_ratios(cells, contenders)))
+def measure_idle(contenders: Sequence[Contender]) -> dict[str, list[float]]:
+    """Return by system the share of one core that its leader and a follower use without clients."""
+    leaders = {one: one.settled() for one in contenders if one.nodes > 1}
+    pids = {one.name: (one.pid(at), one.pid(at - 1)) for one, at in leaders.items()}
+    before = {pid: processes.cpu_s(pid) for both in pids.values() for pid in both}
+    time.sleep(IDLE_S)
+    return {
+        name: [(processes.cpu_s(pid) - before[pid]) / IDLE_S for pid in both]
+        for name, both in pids.items()
+    }
 
 
-def _table(cells: Sequence[Cell], contenders: Sequence[str]) -> str:
-    rows = []
-    for placement in PLACEMENTS:
-        for count in sorted({cell.connections for cell in cells}):
-            for name in contenders:
-                these = _of(cells, name, placement, count)
-                if these:
-                    rows.append(_row(these))
-    head = (
-        "clients",
-        "connections",
-        "contender",
-        "cycles/s",
-        "acquire p50 ms",
-        "acquire p99 ms",
-        "cycle p50 ms",
-        "cycle p99 ms",
-        "CPU µs/cycle leader",
-        "follower",
-        "tool",
-        "leader's core",
-        "others on the machine",
-        "errors",
-    )
-    return figures.table(head, rows)
+def report_idle(idle: dict[str, list[float]]) -> str:
+    """Return the table of `measure_idle`."""
+    rows = [(name, *(f"{share:.2%}" for share in shares)) for name, shares in idle.items()]
+    return figures.table(("share of a core", "leader", "follower"), rows)
 
 
-def _row(these: Sequence[Cell]) -> list[object]:
-    def middle(field: str) -> float:
-        return float(median(getattr(cell, field) for cell in these))
-
-    steady = "" if all(cell.is_steady for cell in these) else " (leader changed)"
-    first = these[0]
-    return [
-        f"at the leader{steady}" if first.placement == "leader" else f"spread{steady}",
-        first.connections,
-        first.contender,
-        f"{middle('cycles_per_s'):,.0f}",
-        *(
-            f"{middle(field):.2f}"
-            for field in ("acquire_p50", "acquire_p99", "cycle_p50", "cycle_p99")
-        ),
-        *(f"{middle(field):.0f}" for field in ("leader_us", "follower_us", "tool_us")),
-        f"{middle('leader_load'):.0%}",
-        f"{middle('strangers'):.0%}",
-        sum(sum(cell.errors.values()) for cell in these),
-    ]
+_FIELDS = {
+    "cycles_per_s": ("cycles/s", ",.0f"),
+    "p50_ms": ("p50 ms", ".2f"),
+    "p99_ms": ("p99 ms", ".2f"),
+    "leader_us": ("CPU µs per cycle, leader", ".0f"),
+    "follower_us": ("CPU µs per cycle, follower", ".0f"),
+    "client_us": ("CPU µs per cycle, client", ".0f"),
+    "others": ("other load", ".0%"),
+}
 
 
-def _ratios(cells: Sequence[Cell], contenders: Sequence[str]) -> list[str]:
-    """Compare the first system with each other one, round by round."""
-    first, *others = contenders
-    found = []
-    for other in others:
-        rows = []
-        for placement in PLACEMENTS:
-            for count in sorted({cell.connections for cell in cells}):
-                ours = _by_round(_of(cells, first, placement, count))
-                theirs = _by_round(_of(cells, other, placement, count))
-                both = sorted(number for number in ours.keys() & theirs.keys())
-                pairs = [(ours[number], theirs[number]) for number in both]
-                if pairs and all(b.cycles_per_s for _, b in pairs):
-                    rows.append(_ratio_row(placement, count, pairs))
-        head = (
-            f"{first} / {other}, clients",
-            "connections",
-            "cycles/s",
-            "of each round",
-            "acquire p50",
-            "cycle p99",
-            "CPU leader",
-            "CPU cluster",
+def report(cells: Sequence[Cell], compared: Sequence[str] = ("cycles_per_s", "p50_ms")) -> str:
+    """Return a table of ratios to the first system for each compared field, and a table of medians."""
+    rounds: dict[tuple[Case, str], list[Cell]] = {}
+    for cell in cells:
+        rounds.setdefault((cell.case, cell.title), []).append(cell)
+    cases = list(dict.fromkeys(cell.case for cell in cells))
+    first, *others = dict.fromkeys(cell.title for cell in cells)
+
+    def values(case: Case, title: str, field: str) -> list[float]:
+        return [getattr(cell, field) for cell in rounds.get((case, title), ())]
+
+    def ratio(case: Case, title: str, field: str) -> str:
+        pairs = zip(values(case, title, field), values(case, first, field), strict=False)
+        ratios = [value / base for value, base in pairs]
+        return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else ""
+
+    tables = [
+        figures.table(
+            (f"{_FIELDS[field][0]}; {first} = 1", *map(str, cases)),
+            [(title, *(ratio(case, title, field) for case in cases)) for title in others],
         )
-        found.append(figures.table(head, rows))
-    return found
-
-
-def _ratio_row(
-    placement: str, connections: int, pairs: Sequence[tuple[Cell, Cell]]
-) -> list[object]:
-    each = [ours.cycles_per_s / theirs.cycles_per_s for ours, theirs in pairs]
-
-    def middle(field: str) -> str:
-        return f"{median(getattr(a, field) / (getattr(b, field) or 1) for a, b in pairs):.2f}"
-
-    def whole(cell: Cell) -> float:
-        return cell.leader_us + (NODES - 1) * cell.follower_us
-
-    return [
-        "at the leader" if placement == "leader" else "spread",
-        connections,
-        f"**{median(each):.2f}**",
-        " ".join(f"{ratio:.2f}" for ratio in each),
-        middle("acquire_p50"),
-        middle("cycle_p99"),
-        middle("leader_us"),
-        f"{median(whole(a) / (whole(b) or 1) for a, b in pairs):.2f}",
+        for field in compared
+        if others
     ]
-
-
-def _of(cells: Sequence[Cell], contender: str, placement: str, connections: int) -> list[Cell]:
-    return [
-        cell
-        for cell in cells
-        if (cell.contender, cell.placement, cell.connections) == (contender, placement, connections)
+    medians = [
+        (*key, *(format(median(values(*key, field)), spec) for field, (_, spec) in _FIELDS.items()))
+        for key in rounds
     ]
-
-
-def _by_round(cells: Sequence[Cell]) -> dict[int, Cell]:
-    return {cell.round: cell for cell in cells}
+    head = ("medians", "", *(name for name, _ in _FIELDS.values()))
+    return "\n\n".join((*tables, figures.table(head, medians)))

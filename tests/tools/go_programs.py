@@ -32,12 +32,17 @@ def names() -> list[str]:
 
 
 def build(name: str) -> Path:
-    """Build `tests/foreign/<name>`, unless the program is newer than its sources.
+    """Build `tests/foreign/<name>`; see `build_package`."""
+    return build_package(SOURCES / name, ".", f"foreign-{name}")
+
+
+def build_package(folder: Path, package: str, name: str) -> Path:
+    """Build a package with the module in a folder, unless the program is newer than its sources.
 
     Raises:
         CannotBuildError: Go is missing, or the build failed.
     """
-    folder, program = SOURCES / name, TOOLS / "bin" / f"foreign-{name}"
+    program = TOOLS / "bin" / name
     sources = [file for file in folder.rglob("*") if file.suffix in {".go", ".mod", ".sum"}]
     if not sources:
         raise CannotBuildError(f"{folder} has no sources")
@@ -49,7 +54,7 @@ def build(name: str) -> Path:
         built = Path(scratch) / name
         go, environment = _go(Path(scratch))
         command = [go, "build", "-C", str(folder), "-mod=readonly", "-trimpath", "-o", str(built)]
-        _run([*command, "."], environment)
+        _run([*command, package], environment)
         built.replace(program)
     return program
 
