@@ -97,6 +97,7 @@ class LocalCluster:
         members: nodes; their number must not change for an existing folder.
         on_line: called with a node's name and each line of its output.
         on_end: called with a node's name and return code when its process ends.
+        access: the nodes require access tokens.
     """
 
     def __init__(
@@ -106,7 +107,9 @@ class LocalCluster:
         *,
         on_line: Callable[[str, str], None] = lambda name, line: None,
         on_end: Callable[[str, int], None] = lambda name, returncode: None,
+        access: bool = False,
     ):
+        self._access = access
         self.folder = folder
         self.members = {member.name: member for member in members}
         self._on_line = on_line
@@ -125,6 +128,15 @@ class LocalCluster:
         return tuple(
             name for name, process in self._processes.items() if process.returncode is None
         )
+
+    @property
+    def root_token(self) -> str | None:
+        """The token that may do everything; None without access control."""
+        if not self._access:
+            return None
+        from coterie.gateway.principals import root_token
+
+        return root_token((self.folder / "secret").read_bytes().strip())
 
     def command_of(self, name: str) -> tuple[str, ...]:
         """Return the command that starts a node."""
@@ -206,7 +218,9 @@ class LocalCluster:
     async def state(self, name: str) -> ClusterState | None:
         """Return a node's view of the cluster; None if it does not respond."""
         try:
-            async with Client(self.members[name].url, policy=PROBE, timeout_ms=1_000) as client:
+            async with Client(
+                self.members[name].url, policy=PROBE, timeout_ms=1_000, token=self.root_token
+            ) as client:
                 return await client.cluster()
         except CoterieError:
             return None
@@ -261,6 +275,8 @@ class LocalCluster:
             "log_format": "json",
             "log_level": log_level,
         }
+        if self._access:
+            settings["access"] = True
         for front, address in member.fronts.items():
             settings[f"front_{front.replace('-', '_')}"] = str(address)
         lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items()]

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 NODES_DEFAULT = "3"
 LOG_LEVEL_DEFAULT = "info"
 SCOPES = ("session", "package", "module", "class", "function")
+MARKS = ("coterie_nodes", "coterie_log_level", "coterie_access")
 LINES_SHOWN = 200
 
 _SHARED = pytest.StashKey["ProcessCluster"]()
@@ -38,6 +39,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "coterie_log_level",
         "log level of the nodes of coterie_cluster and coterie_fresh_cluster",
         default=LOG_LEVEL_DEFAULT,
+    )
+    parser.addini(
+        "coterie_access",
+        "coterie_cluster and coterie_fresh_cluster require access tokens",
+        type="bool",
+        default=False,
     )
     parser.addini(
         "coterie_cluster_scope",
@@ -64,6 +71,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "coterie_log_level(level): log level of this test's coterie_fresh_cluster"
     )
+    config.addinivalue_line(
+        "markers", "coterie_access(on): this test's coterie_fresh_cluster requires access tokens"
+    )
 
 
 @pytest.fixture
@@ -76,7 +86,7 @@ def coterie() -> Iterator[VirtualCluster]:
     coroutines.
     """
     _see_platform("coterie")
-    from coterie.testing.virtual import VirtualCluster  # noqa: PLC0415 - see the rule
+    from coterie.testing.virtual import VirtualCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
     with VirtualCluster() as cluster:
         yield cluster
@@ -99,12 +109,12 @@ def coterie_cluster(
     after a test: use different names in each test, or use `coterie_fresh_cluster`. The report of a
     failed test contains the log of the nodes.
 
-    Settings: `coterie_nodes`, `coterie_log_level`, `coterie_cluster_scope`.
+    Settings: `coterie_nodes`, `coterie_log_level`, `coterie_access`, `coterie_cluster_scope`.
     """
     _see_platform("coterie_cluster")
-    nodes, log_level = _settings(request.config, None)
+    settings = _settings(request.config, None)
     folder = tmp_path_factory.mktemp("coterie")
-    with _processes("coterie_cluster", folder, nodes, log_level) as cluster:
+    with _processes("coterie_cluster", folder, *settings) as cluster:
         request.config.stash[_SHARED] = cluster
         yield cluster
         del request.config.stash[_SHARED]
@@ -116,12 +126,12 @@ def coterie_fresh_cluster(
 ) -> Iterator[ProcessCluster]:
     """Like `coterie_cluster`, but started for this test only.
 
-    Marks: `coterie_nodes(5)`, `coterie_log_level("debug")`.
+    Marks: `coterie_nodes(5)`, `coterie_log_level("debug")`, `coterie_access(True)`.
     """
     _see_platform("coterie_fresh_cluster")
-    nodes, log_level = _settings(request.config, request.node)
+    settings = _settings(request.config, request.node)
     folder = tmp_path_factory.mktemp("coterie")
-    with _processes("coterie_fresh_cluster", folder, nodes, log_level) as cluster:
+    with _processes("coterie_fresh_cluster", folder, *settings) as cluster:
         _of_test(request.node)[cluster] = 0
         yield cluster
 
@@ -131,7 +141,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Start and resume the nodes of the shared cluster, and store the position of its log."""
     if "coterie_cluster" not in getattr(item, "fixturenames", ()):
         return
-    for mark in ("coterie_nodes", "coterie_log_level"):
+    for mark in MARKS:
         uses_fresh = "coterie_fresh_cluster" in getattr(item, "fixturenames", ())
         if item.get_closest_marker(mark) is not None and not uses_fresh:
             message = (
@@ -164,7 +174,7 @@ def pytest_runtest_makereport(
 
 
 def _log_of(cluster: ProcessCluster, since: int) -> str:
-    from coterie.testing.processes import readable  # noqa: PLC0415 - see the rule
+    from coterie.testing.processes import readable  # noqa: PLC0415 - keeps the start of pytest fast
 
     lines = cluster.log(since=since)
     left_out = max(0, len(lines) - LINES_SHOWN)
@@ -176,24 +186,27 @@ def _of_test(item: pytest.Item) -> dict[ProcessCluster, int]:
     return item.stash.setdefault(_OF_TEST, {})
 
 
-def _processes(fixture: str, folder: Path, nodes: int, log_level: str) -> ProcessCluster:
-    from coterie.testing.processes import CannotStart, ProcessCluster  # noqa: PLC0415 - see the rule
+def _processes(
+    fixture: str, folder: Path, nodes: int, log_level: str, access: bool
+) -> ProcessCluster:
+    from coterie.testing.processes import CannotStart, ProcessCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
     try:
-        return ProcessCluster(folder, nodes=nodes, log_level=log_level)
+        return ProcessCluster(folder, nodes=nodes, log_level=log_level, access=access)
     except CannotStart as error:
         pytest.fail(f"{fixture}: {error}", pytrace=False)
 
 
-def _settings(config: pytest.Config, item: pytest.Item | None) -> tuple[int, str]:
-    """Return the number of nodes and their log level, from a mark or the settings."""
+def _settings(config: pytest.Config, item: pytest.Item | None) -> tuple[int, str, bool]:
+    """Return the number of nodes, their log level, and whether access control is on, from a mark or the settings."""
     found: dict[str, object] = {}
-    for name in ("coterie_nodes", "coterie_log_level"):
+    for name in MARKS:
         mark = None if item is None else item.get_closest_marker(name)
         if mark is not None and len(mark.args) != 1:
             pytest.fail(f"{name} takes one argument", pytrace=False)
         found[name] = config.getini(name) if mark is None else mark.args[0]
-    return _nodes(found["coterie_nodes"], pytest.fail.Exception), str(found["coterie_log_level"])
+    nodes = _nodes(found["coterie_nodes"], pytest.fail.Exception)
+    return nodes, str(found["coterie_log_level"]), bool(found["coterie_access"])
 
 
 def _nodes(text: object, error: type[BaseException]) -> int:

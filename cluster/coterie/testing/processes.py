@@ -12,7 +12,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import hashlib
 import os
+import secrets
 import signal
 import socket
 import sys
@@ -25,7 +27,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from coterie.cli import local
 from coterie.client.aio import Client
-from coterie.client.core import Policy
+from coterie.client.core import Policy, Request, path_of
 from coterie.client.responses import ClusterState
 from coterie.client.sync.client import SyncClient
 from coterie.client.sync.portal import Closing, Portal
@@ -63,17 +65,21 @@ class ProcessCluster(Closing):
         folder: an empty folder for settings, data and the secret.
         nodes: number of nodes.
         log_level: log level of the nodes.
+        access: the nodes require access tokens; see `token`.
 
     Raises:
         CannotStart: the cluster did not start; the message contains the last log lines of its
             nodes.
     """
 
-    def __init__(self, folder: Path, *, nodes: int = 3, log_level: str = "info"):
+    def __init__(
+        self, folder: Path, *, nodes: int = 3, log_level: str = "info", access: bool = False
+    ):
         if nodes < 1:
             raise ValueError(f"a cluster of {nodes} nodes: there must be at least one")
         self._folder = folder
         self._log_level = log_level
+        self._access = access
         self._portal = Portal()
         self._claims = contextlib.ExitStack()
         self._lines: deque[tuple[int, str, str]] = deque(maxlen=LINES_KEPT)
@@ -133,9 +139,11 @@ class ProcessCluster(Closing):
         It can replace `Client` in the tested program.
 
         Args:
-            endpoints, tls, token: ignored; the client always connects to these nodes by plain HTTP.
+            endpoints, tls: ignored; the client always connects to these nodes by plain HTTP.
+            token: as for `Client`; ignored if the cluster has no access control.
         """
-        return Client(self.urls, policy=policy, timeout_ms=timeout_ms)
+        token = token if self._access else None
+        return Client(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
 
     def sync_client(
         self,
@@ -147,9 +155,30 @@ class ProcessCluster(Closing):
         token: str | Path | None = None,
     ) -> SyncClient:
         """Like `client`, but without `async`. It is closed with the cluster, if it is still open."""
-        made = SyncClient(self.urls, policy=policy, timeout_ms=timeout_ms)
+        token = token if self._access else None
+        made = SyncClient(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
         self._sync_clients.append(made)
         return made
+
+    def token(self, *rights: str) -> str:
+        """Create an access token of a new principal.
+
+        Args:
+            rights: such as "use locks/orders" or "admin *".
+
+        Raises:
+            RuntimeError: the cluster has no access control, so the rights would have no effect.
+            Refused: a right is invalid.
+        """
+        if not self._access:
+            raise RuntimeError("access control is off; use the mark or setting coterie_access")
+        name, secret = secrets.token_hex(4), secrets.token_hex(32)
+        digest = hashlib.sha256(secret.encode()).hexdigest()
+        token = {"digest": digest, "principal": name, "roles": [name]}
+        with SyncClient(self.urls, token=self._local.root_token) as root:
+            root.call(Request("PUT", path_of("roles", name), body={"rights": rights}))
+            root.call(Request("PUT", path_of("tokens", name), body=token))
+        return f"ct_{name}_{secret}"
 
     # State.
 
@@ -265,7 +294,10 @@ class ProcessCluster(Closing):
         for attempt in range(1, STARTS_MAX + 1):
             members = self._planned(nodes)
             cluster = local.LocalCluster(
-                self._folder / f"cluster-{attempt}", members, on_line=self._heard
+                self._folder / f"cluster-{attempt}",
+                members,
+                on_line=self._heard,
+                access=self._access,
             )
             try:
                 cluster.prepare(log_level=self._log_level)
