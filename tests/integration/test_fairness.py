@@ -30,6 +30,7 @@ async def test_batches_of_jobs(cluster: Cluster) -> None:
     put = {"call": "POST /v1/tubes/flood/jobs", "body": "x"}
     batch = request("POST", "/v1/batch", {"commands": [put] * 1_000})
     await check_leases(cluster, lambda: flood(cluster, *[batch] * 15))
+    await purge(cluster, "flood")
 
 
 async def test_writes_with_keys(cluster: Cluster) -> None:
@@ -37,6 +38,7 @@ async def test_writes_with_keys(cluster: Cluster) -> None:
     put = request("POST", "/v1/tubes/keys/jobs", {"body": "x"})
     keyed = put.replace(b"\r\n", b"\r\nIdempotency-Key: NEW\r\n", 1)
     await check_leases(cluster, lambda: flood(cluster, *[keyed] * 300))
+    await purge(cluster, "keys")
 
 
 async def test_connections_with_incomplete_requests(cluster: Cluster) -> None:
@@ -81,12 +83,8 @@ async def test_jobs_until_the_memory_is_full(cluster: Cluster) -> None:
         reply = await cluster.ask("n2", "POST", "/v1/batch", {"commands": puts})
         return reply.status == 200
 
-    async def purge() -> None:
-        while (await cluster.ask("n1", "POST", "/v1/tubes/full/purge")).body["left"]:
-            pass
-
     await check_leases(cluster, fill)
-    await purge()
+    await purge(cluster, "full")
     await until(accepted, "memory for new jobs")
 
 
@@ -99,6 +97,12 @@ async def check_leases(cluster: Cluster, work: Callable[[], Awaitable[object]]) 
         return not lost
 
     await repeated(3, attempt)
+
+
+async def purge(cluster: Cluster, tube: str) -> None:
+    """Delete all jobs of a tube: the tests share the memory of one cluster."""
+    while (await cluster.ask("n1", "POST", f"/v1/tubes/{tube}/purge")).body["left"]:
+        pass
 
 
 async def batch(cluster: Cluster, commands: list[dict[str, str]]) -> list[dict[str, Any]]:
