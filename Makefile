@@ -40,7 +40,11 @@ TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope
 
 .PHONY: test
 test: lint types contracts toxiproxy programs ## everything that must hold: lint, types, contracts, tests
-	@$(TESTS) $(ARGS)
+	@$(TESTS) -m "not long" $(ARGS)
+
+.PHONY: long
+long: toxiproxy programs ## the tests that take longest: floods, browsers, recipes, more seeds; CI runs them too
+	@$(TESTS) -m long $(ARGS)
 
 .PHONY: unit
 unit: $(READY) ## the tests that need no processes of their own (ARGS="-k locks" chooses)
