@@ -78,6 +78,7 @@ class Laws:
         self.waiting: set[Any] = set()
         self.held: dict[str, tuple[int, list[Any]]] = {}
         self.last_token = 0
+        self.ending: dict[str, int] = {}
 
     def look(self, machine: Machine, answers: list[RequestOutcome]) -> None:
         """Run all checks."""
@@ -91,6 +92,7 @@ class Laws:
         self.opened |= living
         self.of_ended_sessions(records, self.opened - living)
         self.of_sessions(machine, records, living)
+        self.of_ending_sessions(machine)
         self.of_revisions(machine)
         self.of_counts(machine, records)
 
@@ -101,7 +103,7 @@ class Laws:
         deadline_ms = machine.next_deadline_ms()
         if deadline_ms is not None and deadline_ms <= now_ms:
             machine = Machine.load(machine.dump())
-            for _ in range(len(machine.sessions) + 1):
+            for _ in range(sum(2 + session.things for session in machine.sessions) + 1):
                 machine.apply(machine.index + 1, LogEntry(now_ms, machine.core.wall_ms))
             deadline_ms = machine.next_deadline_ms()
             assert deadline_ms is None or deadline_ms > now_ms
@@ -127,6 +129,16 @@ class Laws:
                 left = ended.intersection(texts(rows))
                 assert not left, f"{kind} still know of {left}"
 
+    def of_ending_sessions(self, machine: Machine) -> None:
+        """Check that ending sessions are granted nothing, and never live again."""
+        before, self.ending = self.ending, {s.id: len(s.owned) for s in machine.sessions.ending}
+        assert set(self.ending) == {s.id for s in machine.sessions if s.is_ending}
+        for id, held in before.items():
+            assert machine.sessions.get(id) is None
+            assert self.ending.get(id, 0) <= held
+        for event in machine.core.events:
+            assert event.session not in before or event.what not in {"granted", "reserved"}
+
     def of_sessions(self, machine: Machine, records: Tables, living: set[str]) -> None:
         """Check that sessions and primitives agree on holds and waits."""
         held: Counter[str] = Counter()
@@ -140,7 +152,8 @@ class Laws:
 
         assert held["lock"] == with_session("lock grants") == len(records.get("lock grants", []))
         assert held["semaphore"] == with_session("semaphore grants")
-        assert held["ticket"] == with_session("tickets") + with_session("ticket claims")
+        issued = sum(not is_orphan for *_, is_orphan in records.get("tickets", []))
+        assert held["ticket"] == issued + with_session("ticket claims")
         assert held["tube"] == with_session("reservations") + with_session("kept tubes")
         at_tasks = ("pool workers", "task runs", "tasks to stop")
         assert held["task"] == sum(with_session(kind) for kind in at_tasks)
@@ -243,6 +256,7 @@ LOW_LIMITS = {
     "LOCKS_MAX": 3,
     "OWNED_PER_SESSION_MAX": 5,
     "EXPIRED_PER_ENTRY_MAX": {2: 1},
+    "RELEASED_PER_STEP_MAX": {2: 2},
     "WAITERS_PER_LOCK_MAX": 2,
     "MULTI_WAITS_PER_SESSION_MAX": 1,
     "SEMAPHORES_MAX": 2,
@@ -280,10 +294,15 @@ LOW_LIMITS = {
 }
 
 
+@pytest.mark.parametrize(
+    "low", [LOW_LIMITS, {"RELEASED_PER_STEP_MAX": {2: 1}}], ids=["all", "ends"]
+)
 @pytest.mark.parametrize("number", range(WALKS // 3))
-def test_invariants_at_the_limits(number: int, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invariants_at_the_limits(
+    number: int, low: dict[str, Any], seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also for atomic batches and loaded snapshots."""
-    for limit, most in LOW_LIMITS.items():
+    for limit, most in low.items():
         assert hasattr(limits, limit)
         monkeypatch.setattr(limits, limit, most)
     walk, machine, laws = walk_of(seed, number), Machine(level=LEVEL), Laws()

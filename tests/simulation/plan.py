@@ -82,6 +82,8 @@ class Plan:
         stock: use the library without guards.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `tests.next_version` and back.
+        slow_ends: ending sessions release one object in each entry. The books of the workloads expect
+            ends in one step, so only the rules for all workloads are checked.
     """
 
     seed: int
@@ -109,6 +111,7 @@ class Plan:
     workload: str = "locks"
     versions: bool = False
     spares: int = 0
+    slow_ends: bool = False
 
     def describe(self) -> str:
         """Return a summary for the head of the trace."""
@@ -143,6 +146,7 @@ class Profile:
     laws: tuple[str, ...] = ()
     is_swarm: bool = True
     versions: float = 0.0
+    slow_ends: bool = False
 
 
 _WITHOUT_RARE = {k: v for k, v in ALL_FAULTS.items() if k not in ("flip", "sick_disk", "pause_all")}
@@ -168,6 +172,7 @@ PROFILES: Mapping[str, Profile] = {
         weather=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
     ),
     "compacting": Profile(weather=HARSH, snapshot_entries=10),
+    "slow-ends": Profile(snapshot_entries=10, read_share=0.05, slow_ends=True),
     "handover": Profile(faults={"transfer": 10, "crash": 3, "partition": 2, "pause": 2}),
     "slow-answers": Profile(
         weather=SLOW_ANSWERS,
@@ -376,4 +381,5 @@ def make_plan(
         workload=workload,
         versions=versions,
         spares=spares,
+        slow_ends=fixed.slow_ends,
     )

@@ -7,7 +7,9 @@ import gc
 import random
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from unittest.mock import patch
 
+from coterie.api import limits
 from coterie.machine.entry import Origin
 from coterie.machine.events import EventLog
 from coterie.machine.machine import Machine
@@ -246,13 +248,17 @@ def simulate(
     trace: Trace | None = None,
 ) -> Result:
     """Run a seed. Violations are part of the result, not exceptions."""
-    with next_version() if plan.versions else contextlib.nullcontext():
+    with (
+        next_version() if plan.versions else contextlib.nullcontext(),
+        patch.dict(limits.RELEASED_PER_STEP_MAX, {2: 1} if plan.slow_ends else {}),
+    ):
         return _simulate(plan, builder, trace or Trace())
 
 
 def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
-    world = World(plan, builder or GuardedBuilder(), trace, [workload.book for workload in found])
+    books = [workloads.Book if plan.slow_ends else workload.book for workload in found]
+    world = World(plan, builder or GuardedBuilder(), trace, books)
     world.say("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()
     gc.disable()
@@ -270,6 +276,7 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     world.counts["entries"] = world.raft.top
     world.counts["applied"] = world.timeline.applied
     world.counts["expired"] = world.timeline.expired
+    world.counts["entries with ending sessions"] = world.timeline.with_ending
     world.counts["frames"] = world.network.sent
     world.counts["steps"] = world.steps
     for workload, book in zip(found, world.timeline.books, strict=True):

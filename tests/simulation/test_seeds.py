@@ -86,6 +86,11 @@ def test_all_profiles(profile: str) -> None:
     check([Job(seed, profile, seconds=8.0, workload=workloads.DEFAULT) for seed in seeds])
 
 
+def test_sessions_that_end_in_several_steps() -> None:
+    jobs = (Job(seed, "slow-ends", seconds=12.0, workload=workloads.MIXED) for seed in range(50))
+    assert any(check([job]).counts["entries with ending sessions"] > 10 for job in jobs)
+
+
 def test_a_cluster_without_faults() -> None:
     """There is one election, and no request is refused or lost."""
     result = run_job(Job(1, "calm", nodes=3, seconds=10.0, workload=workloads.DEFAULT))

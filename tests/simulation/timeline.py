@@ -96,6 +96,8 @@ class Timeline:
         self.acknowledged = 0  # highest log position that a client knows
         self.applied = 0  # requests with a reply
         self.expired = 0
+        self.with_ending = 0  # entries after which sessions were ending
+        self._ending: dict[str, int] = {}  # their numbers of objects
         self.raised_us: int | None = None  # true time at which the feature level rose
         self.stopped_us = 0  # true time that does not count for deadlines
         self._entries = 0
@@ -166,6 +168,8 @@ class Timeline:
                 "acknowledged means committed",
                 f"{request} was told position {position}, the entry is {index}",
             )
+        if isinstance(outcome, SessionClosed) and outcome.session in self._ending:
+            self._complain("a session takes all along", f"{request} was told {outcome} too early")
         self.acknowledged = max(self.acknowledged, index)
         for book in self.books:
             book.acknowledged(request, outcome)
@@ -270,6 +274,7 @@ class Timeline:
         self._arrivals = self.machine.core.arrivals
         self._check_tokens(index, tokens)
         self._check_waiters(index)
+        self._check_ending(index)
         self._check_sessions(index)
         self._entries += 1
         if self._entries % CHECK_EVERY == 0:
@@ -429,10 +434,23 @@ class Timeline:
                     f"{session.id} held {known[1]} and holds {held} after {index}, revision {revision}",
                 )
 
+    def _check_ending(self, index: int) -> None:
+        """Check that ending sessions are granted nothing, and that each entry continues an end."""
+        before = self._ending
+        self._ending = {session.id: session.things for session in self.machine.sessions.ending}
+        self.with_ending += bool(self._ending)
+        if not before:
+            return
+        if all(self._ending.get(session, -1) >= things for session, things in before.items()):
+            self._complain("sessions end in time", f"{before} released nothing at {index}")
+        for event in self.machine.core.events:
+            if event.session in before and event.what in {"granted", "reserved"}:
+                self._complain("sessions", f"{event} at {index}, but the session is ending")
+
     def _check_sessions(self, index: int) -> None:
         """Compare the sessions of the state machine with the model."""
         machine = self.machine
-        if len(machine.sessions) != len(self._leases):
+        if len(machine.sessions) != len(self._leases) + len(self._ending):
             self._complain(
                 "sessions",
                 f"{len(machine.sessions)} sessions after {index}, the book has "

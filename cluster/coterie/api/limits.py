@@ -10,11 +10,14 @@ SESSIONS_MAX = 1_000_000
 LOCKS_MAX = 1_000_000
 
 OWNED_PER_SESSION_MAX = 100_000
-"""Objects that one session may hold and wait for, because its end is one step."""
+"""Objects that one session may hold and wait for."""
 
 EXPIRED_PER_ENTRY_MAX = {2: 2_000}
 """Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
-entries, so that no entry takes long."""
+entries, so that no entry takes long. The same number can be closed."""
+
+RELEASED_PER_STEP_MAX = {2: 1_000}
+"""A session that holds and waits for more objects ends in several steps, one in each log entry."""
 
 WAITERS_PER_LOCK_MAX = 10_000
 """Queues are lists: up to this length, an insertion is faster than in a tree."""

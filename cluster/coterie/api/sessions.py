@@ -94,7 +94,7 @@ class KeepAliveManyBody(Body, frozen=True):
 
 
 class CloseSession(Command, frozen=True, tag=4):
-    """Close a session; everything it holds is released in the same step."""
+    """Close a session; everything it holds is released before the response."""
 
     is_urgent: ClassVar[bool] = True
 

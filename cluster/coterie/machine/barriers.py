@@ -293,7 +293,7 @@ class Barriers(Listed[BarrierView]):
         """Return whether so many living sessions wait to enter."""
         while len(barrier.entering) >= count:
             # A session that is due now ends here, and leaves the queue.
-            if all(self._core.living(entry.session) for entry in barrier.queue()[:count]):
+            if all(self._core.living(entry) for entry in barrier.queue()[:count]):
                 return True
         return False
 
@@ -315,7 +315,7 @@ class Barriers(Listed[BarrierView]):
 
     def _end_round(self, name: str, barrier: Barrier) -> None:
         for session_id in barrier.members:
-            session = self._core.sessions.get(session_id)
+            session = self._core.sessions.owner(session_id)
             assert session is not None, "a member outlived its session"
             session.lost(_owned(name))
         barrier.members.clear()

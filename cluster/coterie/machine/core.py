@@ -5,8 +5,10 @@ The core does not refer to any primitive by name. It calls them through `primiti
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import TypeVar
 
 from coterie.api import levels, limits
@@ -43,6 +45,7 @@ class Core:
         events: of the current entry so far.
         headroom: number of objects for which limits must have room; more than 1 only while the
             commands of an atomic batch are checked.
+        end_budget: number of sessions and their objects that can still end in the current entry.
         names: sorted names of all objects, by collection, such as "rooms".
         quotas: how many of them may exist.
         is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
@@ -57,6 +60,7 @@ class Core:
         self.left = KeptPositions()
         self.key: str | None = None
         self.headroom = 1
+        self.end_budget = math.inf
         self.tokens = Tokens()
         self.deadlines = Deadlines()
         self.expiries = Deadlines()
@@ -104,16 +108,20 @@ class Core:
 
     # Sessions.
 
-    def living(self, session_id: str) -> Session | None:
-        """Return a session that can be granted something now.
+    def living(self, place: QueueEntry) -> Session | None:
+        """Return the session of a queue entry if it can be granted something now; else remove the entry.
 
         If it expires at the current time, but other deadlines come first, it is ended here.
         """
-        session = self.sessions.get(session_id)
-        if session is not None and session.deadline_ms <= self.now_ms:
+        session = self._owner(place)
+        if not session.is_ending:
+            if session.deadline_ms > self.now_ms:
+                return session
             self.end(session, "expired")
-            return None
-        return session
+        if session.is_ending:
+            session.unstand(place)
+            self._dismiss(session, place)
+        return None
 
     def gone(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
@@ -126,25 +134,89 @@ class Core:
         return None
 
     def end(self, session: Session, why: str) -> None:
-        """End a session: release its grants in their order, then remove it from queues.
+        """End a live session, or begin to if this is too much work for the current entry.
+
+        An ending session cannot be used or renewed, and is granted nothing. To other sessions, it is an
+        ordinary holder that releases its objects. It has ended only when it holds nothing.
 
         Args:
-            why: name of the event, "expired" or "closed".
+            why: "expired" or "closed".
         """
         session.has_expired = why == "expired"
+        things = session.things
+        if (
+            things
+            and self.level >= 2
+            and (self.end_budget <= 0 or things > self.at_level(limits.RELEASED_PER_STEP_MAX))
+        ):
+            self.end_budget -= 1
+            self.end_later(session)
+        else:
+            self.end_budget -= 1 + things
+            self.expiries.disarm(session)
+            self._finish(session)
+
+    def end_later(self, session: Session) -> None:
+        """Mark a live session as ending."""
         self.expiries.disarm(session)
+        session.is_ending = True
+        self.sessions.ending.append(session)
+
+    def continue_ends(self) -> None:
+        """Release a limited number of objects of the ending sessions, which take turns."""
+        ending = self.sessions.ending
+        budget = step = self.at_level(limits.RELEASED_PER_STEP_MAX)
+        while ending and budget > 0:
+            session = ending.popleft()
+            budget -= 1 + session.things
+            if session.things > step:
+                self._release(session, step)
+                ending.append(session)
+            else:
+                self._finish(session)
+            self.settle()
+
+    def _release(self, session: Session, number: int) -> None:
+        """Remove some queue entries of an ending session, and then its newest grants.
+
+        In this order, the rest is a valid state: a worker leaves its pool after its wait and its tasks.
+        """
+        places = list(islice((session.places or {}).values(), number))
+        for place in places:
+            session.unstand(place)
+            self._dismiss(session, place)
+        owned = session.owned
+        for thing, token in list(islice(reversed(owned.items()), number - len(places))):
+            # A primitive may remove grants from the session: a claim ends with its ticket.
+            if thing in owned:
+                self.primitives[thing[0]].free(session, thing, token)
+            if thing in owned:
+                session.lost(thing)
+
+    def _finish(self, session: Session) -> None:
+        """Remove a session: release its grants in their order, then remove it from queues."""
         self.sessions.remove(session)
         owned, session.owned = session.owned, {}
         places, session.places = session.places, None
+        why = "expired" if session.has_expired else "closed"
         self.events.append(Event(why, "session", session.id, session.id, session.token))
         for thing, token in owned.items():
             self.primitives[thing[0]].free(session, thing, token)
         if places is not None:
-            expired = self.gone(session.id)
             for place in places.values():
-                self.primitives[place.kind].leave(place)
-                for parked in place.parked.values():
-                    self._tell(parked, expired)
+                self._dismiss(session, place)
+
+    def _dismiss(self, session: Session, place: QueueEntry) -> None:
+        """Remove an entry that its session no longer lists, and refuse its requests."""
+        self.primitives[place.kind].leave(place)
+        expired = self.gone(session.id)
+        for parked in place.parked.values():
+            self._tell(parked, expired)
+
+    def _owner(self, place: QueueEntry) -> Session:
+        session = self.sessions.owner(place.session or "")
+        assert session is not None, "a queue entry of a session that has ended"
+        return session
 
     # Waiting.
 
@@ -180,9 +252,7 @@ class Core:
         self.parked += 1
         parked = Parked(self.arrivals, self.now_ms + wait_ms, place)
         if not place.parked and place.session is not None:
-            session = self.sessions.get(place.session)
-            assert session is not None, "a queue entry for a session that has ended"
-            session.stand(place)
+            self._owner(place).stand(place)
         self.left.forget(place.arrival)
         place.parked[parked.order] = parked
         self.deadlines.arm(WAIT_ENDS, parked.order, parked)
@@ -199,9 +269,7 @@ class Core:
     def grant(self, place: QueueEntry, outcome: Outcome) -> None:
         """Resolve all requests that wait in an entry, which has been removed from its queue."""
         if place.session is not None:
-            session = self.sessions.get(place.session)
-            assert session is not None, "a queue entry of a session that has ended"
-            session.unstand(place)
+            self._owner(place).unstand(place)
         for parked in place.parked.values():
             self._tell(parked, outcome)
 
@@ -227,9 +295,7 @@ class Core:
                 claim = owner, place.kind, "\n".join(place.names)
                 self.left.add(KeptPosition(claim, place.arrival, place.since_ms, until_ms))
             if place.session is not None:
-                session = self.sessions.get(place.session)
-                assert session is not None, "a queue entry of a session that has ended"
-                session.unstand(place)
+                self._owner(place).unstand(place)
             self.primitives[place.kind].leave(place)
 
     def _tell(self, parked: Parked, outcome: Outcome) -> None:

@@ -202,7 +202,7 @@ def _blockers(
 
 
 def _obstacle(core: Core, blocker: Blocker, now_ms: int) -> Obstacle:
-    session = None if blocker.session is None else core.sessions.get(blocker.session)
+    session = None if blocker.session is None else core.sessions.owner(blocker.session)
     return Obstacle(blocker, None if session is None else max(0, session.deadline_ms - now_ms))
 
 

@@ -1,8 +1,8 @@
 """The replicated state machine: applies log entries, and returns the outcomes of their requests.
 
-An entry is applied in this order: its time, then due deadlines in the order (deadline, kind, order),
-then its requests in the order in which the leader received them. Waiters are granted what a step
-released before the next step. Any exception is a bug, and ends the process.
+An entry is applied in this order: its time, the next steps of ending sessions, due deadlines in the order
+(deadline, kind, order), then its requests in the order in which the leader received them. Waiters are
+granted what a step released before the next step. Any exception is a bug, and ends the process.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from coterie.api.base import (
     Void,
     Withdrawn,
 )
-from coterie.api.batch import Batch
+from coterie.api.batch import Batch, Batched
 from coterie.api.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.sessions import (
     CloseSession,
@@ -191,7 +191,12 @@ class Machine:
         core.events = []
         core.now_ms = max(core.now_ms, batch.now_ms)
         core.wall_ms = batch.wall_ms
+        end_budget = math.inf if core.level < 2 else core.at_level(limits.EXPIRED_PER_ENTRY_MAX)
+        core.end_budget = end_budget
+        if core.sessions.ending:
+            core.continue_ends()
         self._meet_deadlines()
+        core.end_budget = end_budget
         core.requests.forget_keys(core.now_ms)
         core.left.forget_old(core.now_ms)
         for group in batch.groups:
@@ -216,6 +221,8 @@ class Machine:
     def next_deadline_ms(self) -> int | None:
         """Return the cluster time of the next deadline."""
         core = self.core
+        if core.sessions.ending:
+            return core.now_ms
         expires_ms, other_ms = core.expiries.next_ms(), core.deadlines.next_ms()
         if expires_ms is None or other_ms is None:
             return other_ms if expires_ms is None else expires_ms
@@ -242,6 +249,13 @@ class Machine:
         """Return the outcome of a request, if it is still stored; Queued while it waits."""
         known = self.requests.answer(request)
         return self.core.queued(known) if isinstance(known, Parked) else known
+
+    def is_closing(self, outcome: Outcome) -> bool:
+        """Return whether an outcome reports the close of a session that is still ending."""
+        if type(outcome) is Batched:
+            return any(map(self.is_closing, outcome.outcomes))
+        session = self.sessions.owner(outcome.session) if type(outcome) is SessionClosed else None
+        return session is not None and session.is_ending
 
     def waits_of(self, origin: Origin) -> list[int]:
         """Return the numbers of an origin's requests that wait, in increasing order.
@@ -453,11 +467,8 @@ class Machine:
 
     def _meet_deadlines(self) -> None:
         core = self.core
-        room = math.inf if core.level < 2 else core.at_level(limits.EXPIRED_PER_ENTRY_MAX)
-        while (due := self._pop_due(may_expire=room > 0)) is not None:
+        while (due := self._pop_due(may_expire=core.end_budget > 0)) is not None:
             kind, target = due
-            if kind == SESSION_ENDS:
-                room -= 1 + target.things
             self._timers[kind](target)
             core.settle()
         while self.jobs.store.meet_date():

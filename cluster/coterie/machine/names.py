@@ -21,7 +21,7 @@ class Names:
     """Sorted names that are often removed and added again, such as those of locks.
 
     A removed name stays in the list for a while, because removing it takes longer than all the rest of a
-    release, and the end of a session may release 100,000 locks in one step.
+    release.
     """
 
     __slots__ = ("_sorted", "_unused")

@@ -122,7 +122,7 @@ class Primitive(Protocol):
     checks: Mapping[type[Command], Check]
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Release a grant of a session that has ended. The session no longer lists it."""
+        """Release a grant of a session that is ending or has ended. The caller updates the session."""
 
     def leave(self, place: QueueEntry) -> None:
         """Remove an entry from its queue without a grant.

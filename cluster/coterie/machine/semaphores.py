@@ -291,7 +291,7 @@ class Semaphores(Listed[SemaphoreView]):
             is_too_small = _is_too_small(semaphore, place.units)
             if not is_too_small and not semaphore.fits(place.units):
                 return
-            session = core.living(place.session)
+            session = core.living(place)
             if session is None:
                 continue  # Its end removed its entries.
             del semaphore.queue[0]

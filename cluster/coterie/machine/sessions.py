@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -30,11 +31,12 @@ _ID = re.compile(r"([1-9a-f][0-9a-f]{0,15})-.+", re.DOTALL)
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """One live session.
+    """One session that has not ended.
 
     Attributes:
-        deadline_ms: cluster time at which it expires; DISARMED once it has ended.
-        has_expired: it ended because it was not renewed in time, not because it was closed.
+        deadline_ms: cluster time at which it expires; DISARMED once it is ending or has ended.
+        is_ending: it was closed or has expired, and still has objects to release; see `Core.end`.
+        has_expired: it ends because it was not renewed in time, not because it was closed.
         owned: what it holds, with the token of each grant, in order of grant.
         holds_revision: changes with every change of `owned`, and of the units of a grant. If a client
             sees another value than last time, it reads what the session holds: a response may have
@@ -53,6 +55,7 @@ class Session:
     name: str | None
     meta: bytes | None
     sweep_ms: int = 0
+    is_ending: bool = False
     has_expired: bool = False
     remains_until_ms: int = 0
     owned: dict[Owned, int] = field(default_factory=dict)
@@ -64,6 +67,11 @@ class Session:
         self.deadline_ms = now_ms + self.ttl_ms
         if self.sweep_ms:
             self.deadline_ms = first_sweep(self.deadline_ms, self.sweep_ms)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is neither live nor ending."""
+        return self.deadline_ms == DISARMED and not self.is_ending
 
     @property
     def things(self) -> int:
@@ -97,9 +105,13 @@ class Session:
 
 
 class Sessions:
-    """All live sessions. Ended ones are not stored: their ids show that they existed."""
+    """All live and ending sessions. Ended ones are not stored: their ids show that they existed.
 
-    __slots__ = ("_by_id", "_by_principal", "_ended", "_in_order", "_position", "_tokens")
+    Attributes:
+        ending: the ending sessions, in the order of their next steps.
+    """
+
+    __slots__ = ("_by_id", "_by_principal", "_ended", "_in_order", "_position", "_tokens", "ending")
 
     def __init__(self, tokens: Tokens, position: Callable[[QueueEntry], int]) -> None:
         """Create an empty collection.
@@ -116,13 +128,14 @@ class Sessions:
         # In order of opening. Ended sessions are removed when they are more than half.
         self._in_order: list[Session] = []
         self._ended = 0
+        self.ending: deque[Session] = deque()
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[Session]:
         """Iterate in order of opening."""
-        return (session for session in self._in_order if session.deadline_ms != DISARMED)
+        return (session for session in self._in_order if not session.has_ended)
 
     def open(self, command: OpenSession, now_ms: int) -> Session:
         """Open a session. The caller has checked the limit."""
@@ -155,11 +168,17 @@ class Sessions:
         return self._by_principal.get(principal, 0)
 
     def get(self, id: str) -> Session | None:
-        """Return the live session with this id."""
+        """Return the live session with this id. Commands of all other sessions are refused."""
+        session = self._by_id.get(id)
+        return None if session is None or session.is_ending else session
+
+    def owner(self, id: str) -> Session | None:
+        """Return the session of a grant or a queue entry, which is live or ending."""
         return self._by_id.get(id)
 
     def remove(self, session: Session) -> None:
         """Remove a session whose deadline has been disarmed."""
+        session.is_ending = False
         del self._by_id[session.id]
         principal = principal_of(session.id)
         self._by_principal[principal] -= 1
@@ -196,8 +215,8 @@ class Sessions:
         else:
             token = 0 if after is None else token_of(after)
         start = bisect_right(self._in_order, token, key=_by_token)
-        later = islice(self._in_order, start, None)
-        live = (session for session in later if session.deadline_ms != DISARMED)
+        later = (self._in_order[at] for at in range(start, len(self._in_order)))
+        live = (session for session in later if not session.has_ended)
         return [self._view(session, now_ms) for session in islice(live, limit)]
 
     def _view(self, session: Session, now_ms: int) -> SessionView:

@@ -5,7 +5,7 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
 
     ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
     [kind, records] for "sessions", then the tables of each primitive, then
-    "waits", "left places", "asked", "origins", "answers", "keys"
+    "ending sessions", "waits", "left places", "asked", "origins", "answers", "keys"
     ["end", number of records]
 
 Fields that are newer than the level of the cluster are not written (see `api/levels.py`).
@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from functools import reduce
 from operator import itemgetter, or_
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
@@ -70,6 +70,14 @@ class _SessionRecord(Record):
     meta: bytes | None
     sweep_ms: int
     holds_revision: int
+
+
+class _EndingRecord(Record):
+    since: ClassVar[int] = 2
+
+    id: str
+    has_expired: bool
+    remains_until_ms: int
 
 
 class _WaitRecord(Record):
@@ -168,6 +176,7 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighed
     for primitive in core.primitives.values():
         for table in primitive.tables:
             yield table.kind, table.record, table.dump()
+    yield "ending sessions", _EndingRecord, _ending(core)
     yield "waits", _WaitRecord, _waits(core)
     yield "left places", _LeftRecord, _left(core)
     yield "asked", _AskedRecord, _asked(core)
@@ -185,13 +194,18 @@ def _sessions(core: Core) -> Weighed:
                 session.token,
                 session.id,
                 session.ttl_ms,
-                session.deadline_ms,
+                0 if session.is_ending else session.deadline_ms,
                 session.name,
                 session.meta,
                 session.sweep_ms,
                 session.holds_revision,
             ],
         )
+
+
+def _ending(core: Core) -> Weighed:
+    for session in core.sessions.ending:
+        yield 1, [session.id, session.has_expired, session.remains_until_ms]
 
 
 def _parked(core: Core) -> Iterator[Parked]:
@@ -324,6 +338,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
             for table in primitive.tables:
                 table.load(reader.records(table.kind, table.record), restoring)
         restoring.finish()
+        _load_ending(core, reader, restoring)
         waits = _load_waits(core, reader, restoring)
         _load_left(core, reader, restoring)
         _load_requests(core, reader, waits)
@@ -357,6 +372,13 @@ def _load_sessions(core: Core, reader: _Reader) -> None:
         session.holds_revision = record.holds_revision
         core.sessions.add(session)
         core.expiries.arm(SESSION_ENDS, session.token, session)
+
+
+def _load_ending(core: Core, reader: _Reader, restoring: Restoring) -> None:
+    for record in reader.records("ending sessions", _EndingRecord):
+        session = restoring.session(record.id)
+        session.has_expired, session.remains_until_ms = record.has_expired, record.remains_until_ms
+        core.end_later(session)
 
 
 def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, Parked]:

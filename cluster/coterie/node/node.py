@@ -151,6 +151,8 @@ class Node:
         self._fresh: list[int] = []
         # Parked requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: set[int] = set()
+        # Outcomes of closes whose sessions are still ending.
+        self._closing: dict[int, Outcome] = {}
         self._reads = Reads()
         self._sync_times = SyncTimes(settings.slow_disk_after)
         self._peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
@@ -656,6 +658,10 @@ class Node:
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(answers)
         self._cluster_clock.see(self._clock(), self.machine.now_ms)
+        if self._closing:
+            closing, self._closing = self._closing, {}
+            for seq, closed in closing.items():
+                self._on_outcome(seq, closed, index)
         node, boot = self._origin
         for answer in answers:
             request_node, request_boot, seq = answer.request
@@ -763,6 +769,9 @@ class Node:
                 self._abandon(seq, self._pending.settle(seq))
             elif self.draining:
                 self._withdraw(seq, waiting)
+        elif self.machine.sessions.ending and self.machine.is_closing(outcome):
+            # After the response, the client expects that all objects of the session are free.
+            self._closing[seq] = outcome
         elif kind is not Void:
             # Void is the outcome of a late copy of a request that was already answered or
             # abandoned.

@@ -125,6 +125,8 @@ def renew(saved: SavedState, *, now_ms: int, keep_sessions: bool) -> None:
     requests = tuple(LogRequest(seq, command) for seq, command in enumerate(commands, 1))
     groups.append(Group(Origin("", 1), 1, requests))
     machine.apply(index, LogEntry(machine.now_ms, machine.core.wall_ms, tuple(groups)))
+    while machine.sessions.ending:
+        machine.core.continue_ends()
     origins.clear()
 
 

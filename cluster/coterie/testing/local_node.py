@@ -191,7 +191,9 @@ class LocalNode:
     def carry_out(self, command: Command) -> Outcome:
         """Apply an internal command immediately, and return its outcome."""
         seq = self._number()
-        return self._apply((LogRequest(seq, command),))[seq]
+        outcome = self._apply((LogRequest(seq, command),))[seq]
+        self._finish_ends()
+        return outcome
 
     def on_applied(self, callback: Callable[[], None], /) -> Callable[[], None]:
         self._listeners[callback] = None
@@ -253,6 +255,11 @@ class LocalNode:
     def _seal(self) -> None:
         fresh, self._fresh = self._fresh, []
         self._apply(tuple(fresh))
+        self._finish_ends()
+
+    def _finish_ends(self) -> None:
+        while self.machine.sessions.ending:
+            self._apply(())
 
     def _apply(self, requests: tuple[LogRequest, ...]) -> dict[int, Outcome]:
         """Apply one entry, respond to waiting requests, and return the outcomes of the others."""

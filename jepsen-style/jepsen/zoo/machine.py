@@ -17,7 +17,7 @@ from coterie.machine.machine import Machine
 from coterie.machine.parked import Parked
 from coterie.machine.requests import RequestMemory
 from coterie.machine.rooms import Rooms
-from coterie.machine.sessions import Session
+from coterie.machine.sessions import Session, Sessions
 from coterie.machine.tokens import Tokens
 from jepsen.zoo.species import Plant, Real, Simulated, replaced, together
 
@@ -116,6 +116,21 @@ def _half_freed() -> Off:
         end(self, session, why)
 
     return replaced(Core, end=careless)
+
+
+def _closed_early() -> Off:
+    """The close of a large session is confirmed while the session still holds objects."""
+    return replaced(Machine, is_closing=lambda self, outcome: False)
+
+
+def _ending_renewed() -> Off:
+    """A session that ends in several steps can still be used."""
+    return replaced(Sessions, get=Sessions.owner)
+
+
+def _ending_not_in_snapshots() -> Off:
+    """A snapshot does not say which sessions are ending."""
+    return replaced(snapshot_module, _ending=lambda core: iter(()))
 
 
 def _waits_forgotten() -> Off:
@@ -261,6 +276,27 @@ PLANTS: Final = (
         Real(
             frozenset({"K6 sessions", "K13 progress", "K15 hygiene"}), "multilocks", "client-pause"
         ),
+    ),
+    Plant(
+        "plant-closed-early",
+        "a close is confirmed before its last step",
+        "machine",
+        _closed_early,
+        Simulated(frozenset({"a session takes all along"}), "slow-ends", "mixed"),
+    ),
+    Plant(
+        "plant-ending-used",
+        "an ending session can be used",
+        "machine",
+        _ending_renewed,
+        Simulated(frozenset({"sessions", "sessions end in time"}), "slow-ends", "mixed"),
+    ),
+    Plant(
+        "plant-snapshot-ending",
+        "ending sessions are not marked in a snapshot",
+        "machine",
+        _ending_not_in_snapshots,
+        Simulated(_SNAPSHOT, "slow-ends", "mixed"),
     ),
     Plant(
         "plant-waits",

@@ -111,7 +111,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="close",
-            summary="Close sessions; everything they hold is released in the same step.",
+            summary="Close sessions, and release everything they hold.",
             call="DELETE /v1/sessions/{session}",
             parameters=(part("session", SESSIONS, is_many=True),),
             one_request_per="session",

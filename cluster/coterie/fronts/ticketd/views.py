@@ -98,7 +98,7 @@ def is_in_dump(found: Session) -> bool:
 
 def _nested_session(machine: Machine, session_id: str) -> Document | None:
     """Return a session as it is shown in a ticket; None if it has ended."""
-    found = machine.sessions.get(session_id)
+    found = machine.sessions.owner(session_id)
     return None if found is None else {**_without_tickets(found), "Tickets": [], "Issuances": []}
 
 

@@ -356,7 +356,7 @@ class Jobs:
             place = tube.waiters[0]
             session = None
             if place.session is not None:
-                session = core.living(place.session)
+                session = core.living(place)
                 if session is None:
                     continue  # The session has expired, and its queue entry is gone.
             # Reserve first: a tube may be removed when its last waiter leaves.

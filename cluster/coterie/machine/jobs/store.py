@@ -355,7 +355,7 @@ class JobStore:
 
     def session_of(self, hold: Hold) -> Session | None:
         """Return the session of a reservation, if it still exists."""
-        return None if hold.session is None else self.core.sessions.get(hold.session)
+        return None if hold.session is None else self.core.sessions.owner(hold.session)
 
     def fail(self, job: Job, failure: Failure, session: Session | None) -> None:
         """Count a failed attempt, and store its error.

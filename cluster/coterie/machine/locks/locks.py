@@ -214,7 +214,7 @@ class Locks(Listed[LockView]):
                     break
             elif not is_compatible(lock, place.shared) and not is_alone(lock, place.session):
                 break
-            session = core.living(place.session)
+            session = core.living(place)
             if session is None:
                 continue  # Its end removed the entry.
             if isinstance(place, MultiLockWait):

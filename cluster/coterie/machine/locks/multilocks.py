@@ -133,7 +133,7 @@ class MultiLocks:
 
     def may_go(self, place: MultiLockWait) -> bool:
         """Return whether all locks of an entry can be granted now."""
-        session = self._core.sessions.get(place.session)
+        session = self._core.sessions.owner(place.session)
         assert session is not None, "a queue entry of a session that has ended"
         return self._may_go(place, lambda name: self._table.own(session, name))
 
@@ -157,7 +157,7 @@ class MultiLocks:
         while candidates:
             place = candidates.pop(next(iter(candidates)))
             if place.is_queued and self.may_go(place):
-                session = self._core.living(place.session)
+                session = self._core.living(place)
                 if session is not None:
                     self.serve(place, session)
 
@@ -169,7 +169,7 @@ class MultiLocks:
 
     def position(self, place: MultiLockWait) -> int:
         """Return the last of its positions in the queues of missing locks, from 1."""
-        session = self._core.sessions.get(place.session)
+        session = self._core.sessions.owner(place.session)
         ranks = [
             rank_of(lock, place.priority, place.arrival)
             for name, shared, lock in place.lines
@@ -180,7 +180,7 @@ class MultiLocks:
 
     def too_late(self, place: MultiLockWait) -> LocksHeld:
         """Return the refusal of a wait that timed out."""
-        session = self._core.sessions.get(place.session)
+        session = self._core.sessions.owner(place.session)
         assert session is not None, "a queue entry of a session that has ended"
         rank = (place.priority, place.arrival)
         blocked = [

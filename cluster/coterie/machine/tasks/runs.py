@@ -151,7 +151,7 @@ class Runs:
         pool, id, session_id, token = run.task.pool.name, run.task.id, run.session, run.token
         self.end(run, "revoked")
         if session_id is not None:
-            session = self._core.sessions.get(session_id)
+            session = self._core.sessions.owner(session_id)
             assert session is not None, "the holder of a run has ended"
             stop = Stop(pool, id, session_id, token, self._core.tokens.next())
             self.stopping.add(stop)
@@ -193,7 +193,7 @@ class Runs:
     def _drop(self, run: Run, what: str) -> None:
         """Take a run from its holder."""
         assert run.session is not None
-        session = self._core.sessions.get(run.session)
+        session = self._core.sessions.owner(run.session)
         assert session is not None, "the holder of a run has ended"
         session.lost(run.thing)
         token = run.token

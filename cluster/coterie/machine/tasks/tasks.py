@@ -192,7 +192,7 @@ class Tasks:
         for task in [pool.tasks[id] for id in pool.ids]:
             self._remove(task)
         for worker in pool.workers.values():
-            session = core.sessions.get(worker.session)
+            session = core.sessions.owner(worker.session)
             assert session is not None, "the session of a worker has ended"
             session.lost((KIND, name, ""))
         self.workers -= len(pool.workers)
@@ -396,7 +396,7 @@ class Tasks:
             if place is None:
                 del pool.fresh[0]
                 continue
-            session = core.living(place.session)
+            session = core.living(place)
             if session is None:
                 continue  # The session has expired, and its queue entry is gone.
             pool.exit(place)
@@ -633,7 +633,7 @@ class Tasks:
         stop = self.runs.stopping.pop(pool_name, session_id, token)
         if stop is None:
             return False
-        session = self._core.sessions.get(stop.session)
+        session = self._core.sessions.owner(stop.session)
         if session is not None:
             session.lost(stop.thing)
         pool = self.pools.get(pool_name)

@@ -30,7 +30,7 @@ class TicketStore:
         self.resources = Resources()
 
     def _session(self, session: str) -> Session:
-        found = self._core.sessions.get(session)
+        found = self._core.sessions.owner(session)
         assert found is not None, f"session {session} has ended, but not its tickets"
         return found
 
@@ -68,7 +68,7 @@ class TicketStore:
         """Delete a ticket that its issuer has already lost; return the session of its claimant."""
         claim = ticket.claim
         if claim is not None:
-            claimant = self._core.sessions.get(claim.session)
+            claimant = self._core.sessions.owner(claim.session)
             if claimant is not None:
                 claimant.lost(owned(name, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)

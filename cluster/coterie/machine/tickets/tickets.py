@@ -235,7 +235,7 @@ class Tickets(TicketdStore, Listed[ResourceView]):
             if place is None:
                 del freed[0]
                 continue
-            session = core.living(place.session)
+            session = core.living(place)
             if session is None:
                 continue  # The end of the session removed its claims, and perhaps this ticket.
             del freed[0]
