@@ -12,6 +12,7 @@ import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
+from coterie.api import limits
 from coterie.client import base_client, fifos, holdings
 from coterie.client.aio import Client
 from coterie.client.base_session import LocalLock
@@ -922,3 +923,16 @@ async def test_a_lost_session_is_closed_after_the_outage(
     async with asyncio.timeout(30):
         while session.id in server.sessions:
             await asyncio.sleep(0.01)
+
+
+async def test_a_session_compares_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the lock that another client has released is lost."""
+    monkeypatch.setattr(limits, "SHOWN_MAX", 2)
+    async with running_node() as node, Client(node.endpoint) as real, real.session() as session:
+        locks = [session.lock(name) for name in "abcdef"]
+        for lock in locks:
+            await lock.acquire()
+        body = {"session": session.id, "token": locks[3].token}
+        await real.call(Request("POST", "/v1/locks/d/release", body))
+        await session._compare(60_000)
+        assert [lock.name for lock in locks if lock.state == "lost"] == ["d"]

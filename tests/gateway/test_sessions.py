@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
+from coterie.api import limits
 from coterie.api.sessions import OpenSession
 from coterie.machine import ksuids
 from tests.gateway.conftest import Api
@@ -169,3 +171,49 @@ async def test_a_session_wants_a_sensible_ttl(any_api: Api) -> None:
     got = await any_api.post("/v1/sessions", data=b'{"ttl":1.5}')
     assert got.status == 201
     assert msgspec.json.decode(got.raw)["ttl_ms"] == 1500
+
+
+async def test_a_large_session_is_read_in_pages(
+    any_api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A release between two pages does not hide another grant."""
+    monkeypatch.setattr(limits, "SHOWN_MAX", 2)
+    session, other = await any_api.open(), await any_api.open()
+    for name in "abc":
+        await any_api.acquire(name, session)
+    for name in "xy":
+        await any_api.acquire(name, other)
+        any_api.start(any_api.acquire(name, session, wait="60s"))
+        await any_api.until_queued(name, 1)
+    path = f"/v1/sessions/{session}"
+    pages = [(await any_api.get(path)).body]
+    release = {"session": session, "token": pages[0]["holds"][1]["token"]}
+    assert (await any_api.post("/v1/locks/b/release", release)).status == 200
+    while "next" in pages[-1]:
+        pages.append((await any_api.get(f"{path}?after={pages[-1]['next']}")).body)
+    names = ["".join(one["name"] for one in page["holds"] + page["waits"]) for page in pages]
+    assert names == ["ab", "cx", "y"]
+    assert (await any_api.get(f"{path}?after=b")).status == 400
+
+
+async def test_further_holders_are_counted(any_api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SHOWN_MAX", 2)
+    await any_api.call("PUT", "/v1/semaphores/s", {"limit": 3})
+    for path, body in (("/v1/locks/a", {"mode": "shared"}), ("/v1/semaphores/s", {})):
+        for _ in range(3):
+            grant = await any_api.post(f"{path}/acquire", {"session": await any_api.open(), **body})
+        view = (await any_api.get(path)).body
+        assert (len(view["holders"]), view["more_holders"]) == (2, 1)
+        assert view["current_token"] == grant.body["token"]
+
+
+async def test_a_closed_session_holds_nothing(
+    any_api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also if it ends in several steps."""
+    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", {2: 1})
+    session = await any_api.open()
+    for number in range(30):
+        await any_api.acquire(f"lock-{number}", session)
+    assert (await any_api.delete(f"/v1/sessions/{session}")).status == 204
+    assert (await any_api.get("/v1/locks")).body == {"locks": []}

@@ -37,6 +37,7 @@ DATA = Path(__file__).parents[1] / "data"
 NOT_REPLICATED = {
     "EVENTS_KEPT_MAX",
     "RECORDS_PER_ROW_MAX",
+    "SHOWN_MAX",
     "WAIT_MS_MAX",
     "LEVEL",
     "LEAST",

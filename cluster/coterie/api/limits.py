@@ -153,6 +153,9 @@ LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX = 1_000
 EVENTS_KEPT_MAX = 50_000
 """Events stored for watchers. They are not part of the state, so nodes may have different limits."""
 
+SHOWN_MAX = 10_000
+"""Holders in the view of a lock or a semaphore; grants and waits in one page of a session."""
+
 IDEMPOTENCY_KEYS_MAX = 200_000
 IDEMPOTENCY_BYTES_MAX = 256 * 1024 * 1024
 """Total size of the outcomes of all keys. Those of reservations contain the jobs."""

@@ -274,10 +274,11 @@ class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
     note: str | None = None
 
 
-class LockView(msgspec.Struct, frozen=True):
+class LockView(msgspec.Struct, frozen=True, omit_defaults=True):
     """One lock: its holders in order of grant, its waiters in order of the queue.
 
     `mode` is null if the lock is free.
+    `more_holders`: number of holders after the first 10,000, which are not listed.
     """
 
     name: str
@@ -286,6 +287,7 @@ class LockView(msgspec.Struct, frozen=True):
     waiters: list[LockWaiter]
     queue_length: int
     current_token: Token | None
+    more_holders: int = 0
 
 
 class LockPage(msgspec.Struct, frozen=True, omit_defaults=True):

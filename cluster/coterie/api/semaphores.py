@@ -282,10 +282,11 @@ class SemaphoreWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
     note: str | None = None
 
 
-class SemaphoreView(msgspec.Struct, frozen=True):
+class SemaphoreView(msgspec.Struct, frozen=True, omit_defaults=True):
     """One semaphore: its holders in order of grant, its waiters in order of the queue.
 
     `held` may exceed `limit` after the limit was lowered.
+    `more_holders`: number of holders after the first 10,000, which are not listed.
     """
 
     name: str
@@ -296,6 +297,7 @@ class SemaphoreView(msgspec.Struct, frozen=True):
     waiters: list[SemaphoreWaiter]
     queue_length: int
     current_token: Token | None
+    more_holders: int = 0
 
 
 class SemaphorePage(msgspec.Struct, frozen=True, omit_defaults=True):

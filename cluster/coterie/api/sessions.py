@@ -177,8 +177,12 @@ class SessionWait(msgspec.Struct, frozen=True):
     position: int
 
 
-class SessionView(msgspec.Struct, frozen=True):
-    """One session: what it holds in order of grant, and what it waits for in order of arrival."""
+class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One session: what it holds in order of grant, and what it waits for in order of arrival.
+
+    Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
+    `GET /v1/sessions/{session}`.
+    """
 
     session: str
     name: str | None
@@ -189,6 +193,7 @@ class SessionView(msgspec.Struct, frozen=True):
     holds: list[SessionHold]
     waits: list[SessionWait]
     holds_revision: HoldsRevision
+    next: str | None = None
 
 
 class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -207,6 +212,7 @@ OPERATIONS = (
         "GET /v1/sessions/{session}",
         SessionView,
         *SESSION_GONE,
+        query=(AFTER,),
         summary="Show a session: its name, its TTL, everything it holds and waits for.",
     ),
     read(

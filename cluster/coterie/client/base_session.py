@@ -14,7 +14,7 @@ from typing import Any, Literal, Self
 import msgspec
 
 from coterie.client.base_client import BaseClient
-from coterie.client.core import Request, is_refused, path_of, value_of
+from coterie.client.core import Request, Response, is_refused, path_of, value_of
 from coterie.client.held import Held, State
 from coterie.client.lease import Lease, Renewal
 from coterie.client.refusals import SessionExpired, SessionNotFound
@@ -203,8 +203,7 @@ class BaseSession:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound):
                 renewed = await self.client.keepalive(self._resume)
-                request = Request("GET", path_of("sessions", self._resume))
-                found = (await self.client.call(request)).body
+                found = (await self._read(self._resume)).body
                 self._resumed = found["holds"]
                 return OpenedSession(
                     self._resume,
@@ -294,6 +293,17 @@ class BaseSession:
         self._background.add(task)
         task.add_done_callback(self._background.discard)
 
+    async def _read(self, session: str, timeout_ms: int | None = None) -> Response:
+        """Return the view of a session with all pages. Its revision is that of the first page."""
+        path = path_of("sessions", session)
+        page = whole = await self.client.call(Request("GET", path), timeout_ms=timeout_ms)
+        while (after := value_of(page, _SessionView).next) is not None:
+            request = Request("GET", f"{path}?after={after}")
+            page = await self.client.call(request, timeout_ms=timeout_ms)
+            whole.body["holds"] += page.body["holds"]
+            whole.body["waits"] += page.body["waits"]
+        return whole
+
     async def _compare(self, timeout_ms: int) -> None:
         """Compare the held objects with the cluster. A renewal reports when this is necessary.
 
@@ -304,9 +314,7 @@ class BaseSession:
         held = [(each, grant) for each in self._held if (grant := each._grant)]
         acquiring = dict(self._acquiring)
         try:
-            response = await self.client.call(
-                Request("GET", path_of("sessions", self._id)), timeout_ms=timeout_ms
-            )
+            response = await self._read(self._id, timeout_ms)
             found = value_of(response, _SessionView)
         except CoterieError:
             # The next renewal reports it again.
@@ -340,6 +348,7 @@ class _SessionView(msgspec.Struct, frozen=True):
     holds: list[_Hold]
     waits: list[_Wait]
     holds_revision: int
+    next: str | None = None
 
 
 def _renewing(session: BaseSession) -> Callable[[int], Awaitable[Renewal]]:

@@ -456,7 +456,9 @@ class Units(HeldBySession):
         self._left = self._requested
         while (held := self.session._take_resumed("semaphore", self.name)) is not None:
             grant = Grant(held["token"], held)
-            holders = (await Semaphore(self.session.client, self.name).show())["holders"]
+            holders = [held]
+            if "units" not in held:  # Nodes of an earlier version do not send the number.
+                holders = (await Semaphore(self.session.client, self.name).show())["holders"]
             units = [holder["units"] for holder in holders if holder["token"] == grant.token]
             if units == [self._requested]:
                 return grant

@@ -14,7 +14,7 @@ T = TypeVar("T")
 WEIGHT_MAX = 20_000
 """Maximum weight of a page; takes about ten milliseconds."""
 
-_CHUNK = 8
+_CHUNK = 2
 
 
 class Listed(Protocol[T]):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 from typing import Final
 
@@ -31,6 +32,8 @@ from coterie.gateway.requests import (
 from coterie.gateway.routes import Lane, ReadContext
 
 NONCE_BYTES: Final = 8
+
+_AFTER: Final = re.compile(r"([0-9]{1,20})-([0-9]{1,20})")
 
 
 def open_session(request: ParsedRequest) -> OpenSession:
@@ -62,7 +65,10 @@ def keep_alive_many(request: ParsedRequest) -> KeepAliveMany:
 def show(context: ReadContext, request: ParsedRequest) -> SessionView:
     """Return one session."""
     session = check_session(request.path["session"])
-    found = context.machine.sessions.view(session, context.now_ms)
+    after = _AFTER.fullmatch(request.query["after"] or "0-0")
+    if after is None:
+        raise bad_request("after", "is not a valid position; use `next` of the previous page")
+    found = context.machine.sessions.view(session, context.now_ms, (int(after[1]), int(after[2])))
     if found is None:
         raise problem_of(context.machine.sessions.refusal(session))
     return _with_units(context, found)

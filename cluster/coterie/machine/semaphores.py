@@ -19,6 +19,7 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, ClassVar
 
 from sortedcontainers import SortedList
@@ -361,7 +362,7 @@ class Semaphores(Listed[SemaphoreView]):
             SemaphoreHolder(
                 grant.session, token, grant.units, max(0, now_ms - grant.since_ms), grant.note
             )
-            for token, grant in semaphore.holders.items()
+            for token, grant in islice(semaphore.holders.items(), limits.SHOWN_MAX)
         ]
         waiters = [
             SemaphoreWaiter(
@@ -383,7 +384,8 @@ class Semaphores(Listed[SemaphoreView]):
             holders=holders,
             waiters=waiters,
             queue_length=len(waiters),
-            current_token=holders[-1].token if holders else None,
+            current_token=_newest(semaphore) if holders else None,
+            more_holders=len(semaphore.holders) - len(holders),
         )
 
     def __iter__(self) -> Iterator[tuple[str, Semaphore]]:

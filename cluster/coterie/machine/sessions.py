@@ -15,6 +15,7 @@ from itertools import islice
 
 import msgspec
 
+from coterie.api import limits
 from coterie.api.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine import ksuids
@@ -197,10 +198,14 @@ class Sessions:
         """Return whether the token in the id has been used. The rest of the id is not checked."""
         return 0 < token_of(id) <= self._tokens.last
 
-    def view(self, id: str, now_ms: int) -> SessionView | None:
-        """Return the state of one live session."""
+    def view(self, id: str, now_ms: int, after: tuple[int, int] = (0, 0)) -> SessionView | None:
+        """Return the state of one session, with a page of its grants and waits.
+
+        Args:
+            after: start after the grant with this token, and the queue entry with this arrival.
+        """
         session = self._by_id.get(id)
-        return None if session is None else self._view(session, now_ms)
+        return None if session is None else self._view(session, now_ms, *after)
 
     def list(self, now_ms: int, *, after: str | None = None, limit: int = 100) -> list[SessionView]:
         """Return at most `limit` sessions in order of opening.
@@ -219,8 +224,19 @@ class Sessions:
         live = (session for session in later if not session.has_ended)
         return [self._view(session, now_ms) for session in islice(live, limit)]
 
-    def _view(self, session: Session, now_ms: int) -> SessionView:
-        entries = () if session.places is None else session.places.values()
+    def _view(self, session: Session, now_ms: int, token: int = 0, arrival: int = 0) -> SessionView:
+        owned, places = session.owned, session.places or {}
+        first = bisect_right([*owned.values()], token) if token else 0
+        holds = [
+            SessionHold(kind, name, own, part)
+            for (kind, name, part), own in islice(owned.items(), first, first + limits.SHOWN_MAX)
+        ]
+        start = bisect_right([*places], arrival) if arrival else 0
+        entries = [*islice(places.values(), start, start + limits.SHOWN_MAX - len(holds))]
+        following = None
+        if first + len(holds) + start + len(entries) < session.things:
+            token = holds[-1].token if holds else token
+            following = f"{token}-{entries[-1].arrival if entries else arrival}"
         return SessionView(
             session=session.id,
             name=session.name,
@@ -228,16 +244,14 @@ class Sessions:
             ttl_ms=session.ttl_ms,
             expires_in_ms=max(0, session.deadline_ms - now_ms),
             token=session.token,
-            holds=[
-                SessionHold(kind, name, token, part)
-                for (kind, name, part), token in session.owned.items()
-            ],
+            holds=holds,
             waits=[
                 SessionWait(entry.kind, name, position)
                 for entry in entries
                 for name, position in entry.stands(self._position)
             ],
             holds_revision=session.holds_revision,
+            next=following,
         )
 
 

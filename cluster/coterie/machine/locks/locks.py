@@ -16,7 +16,7 @@ Source: Gray & Cheriton (leases); Chubby (sequencers); Courtois et al. (readers 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, ClassVar
 
 from coterie.api import limits
@@ -302,7 +302,7 @@ class Locks(Listed[LockView]):
                 max(0, now_ms - grant.since_ms),
                 grant.note,
             )
-            for grant in lock.holders.values()
+            for grant in islice(lock.holders.values(), limits.SHOWN_MAX)
         ]
         waiters = [
             LockWaiter(
@@ -322,7 +322,8 @@ class Locks(Listed[LockView]):
             holders=holders,
             waiters=waiters,
             queue_length=len(waiters),
-            current_token=holders[-1].token if holders else None,
+            current_token=newest(lock) if holders else None,
+            more_holders=len(lock.holders) - len(holders),
         )
 
     def __iter__(self) -> Iterator[tuple[str, Lock]]:
