@@ -55,6 +55,8 @@ class SyncClient:
     def __call__(self) -> str:
         """Return the text of the module."""
         self._write("Client")
+        # Only `RunnerMixin` uses it.
+        self._write("Task")
         body = "\n\n".join(self.written.values())
         used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
         lines = ['"""The client for synchronous code."""', "from __future__ import annotations"]
@@ -127,13 +129,13 @@ class SyncClient:
         if name == "BaseClient":
             [init] = [method for method in _methods(node) if method.name == "__init__"]
             yield f"def __init__({self._parameters(init)}):\n    self._wrap(Client({self._passed(init)}))"
-        for attribute, kind in _attributes(node):
-            yield self._property(attribute, kind)
+        for attribute, kind, meaning in _attributes(node):
+            yield self._property(attribute, kind, f'    """{meaning[0].upper()}{meaning[1:]}"""\n')
         for method in _methods(node):
             if not method.name.startswith("_") and method.name not in inherited:
                 yield self._method(method, UNDO.get((name, method.name)))
 
-    def _property(self, name: str, kind: str, docstring: str = "") -> str:
+    def _property(self, name: str, kind: str, docstring: str) -> str:
         value = f"self._inner.{name}"
         if self._is_handle(kind):
             value = f"{self._write(kind)}(self._portal, {value})"
@@ -211,12 +213,9 @@ def _names(method: Method) -> list[str]:
     return [each.arg for each in method.args.args + method.args.kwonlyargs]
 
 
-def _attributes(node: ast.ClassDef) -> Iterator[tuple[str, str]]:
-    """Return the attributes that the docstring of a class lists, with their types."""
+def _attributes(node: ast.ClassDef) -> Iterator[tuple[str, str, str]]:
+    """Return the attributes that the docstring of a class lists, with types and meanings."""
     section = (ast.get_docstring(node) or "").partition("\nAttributes:\n")[2].partition("\n\n")[0]
-    names = [
-        name for line in re.findall(r"(?m)^    (\w[\w, ]*):", section) for name in line.split(", ")
-    ]
     types = {}
     for each in ast.walk(node):
         match each:
@@ -226,9 +225,9 @@ def _attributes(node: ast.ClassDef) -> Iterator[tuple[str, str]]:
                 target=ast.Name(id=name) | ast.Attribute(attr=name), annotation=kind
             ):
                 types[name] = kind
-    for name in names:
+    for name, meaning in re.findall(r"(?m)^    (\w+): (.*)", section.replace("\n        ", " ")):
         assert name in types, f"attribute {name} of {node.name} has no type annotation"
-        yield name, ast.unparse(types[name])
+        yield name, ast.unparse(types[name]), meaning
 
 
 def _docstring(node: ast.ClassDef | Method) -> str:
@@ -237,13 +236,18 @@ def _docstring(node: ast.ClassDef | Method) -> str:
     has_arguments = isinstance(node, Method) or node.name == "Client"
     kept = [first]
     kept += [
-        paragraph
+        _sync_example(paragraph) if paragraph.startswith("Examples:") else paragraph
         for paragraph in more
         if not ASYNCIO_ONLY.match(paragraph)
+        and not paragraph.startswith("Attributes:")
         and (has_arguments or not paragraph.startswith("Args:"))
     ]
     text = "\n\n".join(kept).replace("`async with`", "`with`").replace("async with", "with")
     return f'"""{text}"""' if "\n" not in text else f'"""{text}\n"""'
+
+
+def _sync_example(text: str) -> str:
+    return re.sub(r"\b(async|await) ", "", text).replace(" Client(", " SyncClient(")
 
 
 def _formatted(text: str, path: Path) -> str:

@@ -1,6 +1,6 @@
 # The documentation site: `make docs` builds it into site/, without network access.
 #
-# Use only features that mkdocs-material and zensical share: no plugins except search and offline, and no scripts,
+# Use only features that mkdocs-material and zensical share: no plugins except those below, and no scripts,
 # fonts or images from other hosts.
 site_name: Coterie
 site_description: Sessions, locks and queues that survive the loss of a node
@@ -40,6 +40,23 @@ plugins:
   - search
   # Search also works without a web server.
   - offline
+  # Replaces lines such as "::: coterie.fencing" with the signatures and docstrings.
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [../cluster]
+          options:
+            docstring_section_style: list
+            filters: ["!^_"]
+            inherited_members: true
+            separate_signature: true
+            show_bases: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            signature_crossrefs: true
+            line_length: 80
 
 markdown_extensions:
   - admonition
@@ -106,6 +123,19 @@ nav:
       - sdk.md
       - fencing-kit.md
       - Testing with pytest: testing.md
+      - Python reference:
+          - reference/python/index.md
+          - Client: reference/python/client.md
+          - Sessions, locks and semaphores: reference/python/session.md
+          - Tickets: reference/python/tickets.md
+          - FIFO queues and waiting rooms: reference/python/queues.md
+          - Jobs and workers: reference/python/jobs.md
+          - Tasks and elections: reference/python/tasks.md
+          - asyncio: reference/python/asyncio.md
+          - Arguments and results: reference/python/values.md
+          - Exceptions: reference/python/errors.md
+          - Fencing: reference/python/fencing.md
+          - Test clusters: reference/python/testing.md
   - Recipes:
       - recipes/index.md
       - recipes/scheduler.md

@@ -183,7 +183,7 @@ def _prose(text: str) -> str:
 
 
 def _cell(text: str) -> str:
-    return " ".join(text.split()).replace("|", "\\|")
+    return " ".join(text.split()).replace("|", "\\|").replace("] [", "] \\[")
 
 
 PAGES = {"settings.md": settings, "cli.md": command_line, "http.md": http}

@@ -68,6 +68,12 @@ class Fence:
     Args:
         resources_max: maximum number of resources. None is removed, because outdated tokens would
             then be accepted.
+
+    Examples:
+        >>> fence = fencing.Fence()
+        >>> fence.admit("orders", 34)
+        >>> fence.newest("orders")
+        34
     """
 
     def __init__(self, *, resources_max: int = 100_000) -> None:
@@ -83,6 +89,15 @@ class Fence:
         Raises:
             TokenStale: a newer token was accepted before.
             Overloaded: there are too many resources.
+
+        Examples:
+            >>> fence = fencing.Fence()
+            >>> fence.admit("orders", 34)
+            >>> try:
+            ...     fence.admit("orders", 33)
+            ... except fencing.TokenStale as refusal:
+            ...     refusal.newest
+            34
         """
         _checked(token)
         with self._lock:
@@ -94,7 +109,14 @@ class Fence:
             self._newest[resource] = token
 
     def newest(self, resource: str) -> int | None:
-        """Return the newest accepted token, or None."""
+        """Return the newest accepted token, or None.
+
+        Examples:
+            >>> fence = fencing.Fence()
+            >>> fence.admit("orders", 34)
+            >>> fence.newest("orders")
+            34
+        """
         return self._newest.get(resource)
 
 
@@ -178,6 +200,10 @@ class FencingMiddleware:
         resource: returns the resource for the scope of a request; by default, the client sends it
             in a header.
         is_required: whether writes without a token are rejected (428).
+
+    Examples:
+        >>> from starlette.applications import Starlette
+        >>> app = fencing.FencingMiddleware(Starlette(), fencing.Fence())
     """
 
     def __init__(
@@ -228,8 +254,11 @@ def aiohttp_middleware(
     resource: Callable[[web.Request], str] | None = None,
     is_required: bool = True,
 ) -> Any:
-    """Return the same middleware for aiohttp:
-    `web.Application(middlewares=[aiohttp_middleware(fence)])`.
+    """Return the same middleware for aiohttp.
+
+    Examples:
+        >>> from aiohttp import web
+        >>> app = web.Application(middlewares=[fencing.aiohttp_middleware(fencing.Fence())])
     """
     from aiohttp import web  # noqa: PLC0415 - only who serves by aiohttp needs it
 
@@ -258,7 +287,12 @@ def aiohttp_middleware(
 
 
 def headers_of(lock: str, token: int) -> dict[str, str]:
-    """Return the headers for a write: `headers_of("orders", lock.token)`."""
+    """Return the headers for a write.
+
+    Examples:
+        >>> fencing.headers_of("orders", 34)
+        {'Coterie-Lock': 'orders', 'Coterie-Token': '34'}
+    """
     return {LOCK_HEADER: lock, TOKEN_HEADER: str(_checked(token))}
 
 
@@ -334,6 +368,14 @@ def admit_sql(
 
     Raises:
         TokenStale: a newer token was accepted before; roll back.
+
+    Examples:
+        >>> import sqlite3
+        >>> database = sqlite3.connect(":memory:")
+        >>> cursor = database.execute(fencing.SQL_TABLE)
+        >>> with database:  # the transaction of the write
+        ...     fencing.admit_sql(cursor, "orders", 34)
+        >>> database.close()
     """
     _checked(token)
     statement = SQL_ADMIT_SQLITE if paramstyle == "qmark" else SQL_ADMIT_POSTGRES
@@ -388,6 +430,10 @@ def put_fenced(
     Raises:
         TokenStale: the existing object has a newer token; nothing was written.
         PutConflict: other clients changed the object at each attempt.
+
+    Examples:
+        >>> store = fencing.S3Store(s3, "bucket")
+        >>> fencing.put_fenced(store, "orders.json", b"[]", token=34)
     """
     _checked(token)
     for attempt in range(1, attempts_max + 1):
@@ -409,6 +455,10 @@ class S3Store:
 
     The token is stored in the object's metadata. `If-Match` and `If-None-Match` make puts
     conditional (supported by S3 and MinIO since 2024).
+
+    Examples:
+        >>> store = fencing.S3Store(s3, "bucket")
+        >>> fencing.put_fenced(store, "orders.json", b"[]", token=34)
     """
 
     METADATA = "coterie-token"
@@ -418,7 +468,14 @@ class S3Store:
         self._bucket = bucket
 
     def get(self, key: str) -> Stored | None:
-        """Return an object; None if it does not exist."""
+        """Return an object; None if it does not exist.
+
+        Examples:
+            >>> store = fencing.S3Store(s3, "bucket")
+            >>> store.put("orders.json", b"[]", token=34, etag=None)
+            >>> store.get("orders.json")
+            Stored(data=b'[]', etag=..., token=34)
+        """
         try:
             found = self._client.get_object(Bucket=self._bucket, Key=key)
         except Exception as error:
@@ -430,7 +487,14 @@ class S3Store:
         return Stored(found["Body"].read(), found["ETag"], token)
 
     def put(self, key: str, data: bytes, *, token: int, etag: str | None) -> None:
-        """Write an object if it still has this etag, or still does not exist."""
+        """Write an object if it still has this etag, or still does not exist.
+
+        Examples:
+            >>> store = fencing.S3Store(s3, "bucket")
+            >>> store.put("orders.json", b"[]", token=34, etag=None)
+            >>> store.get("orders.json")
+            Stored(data=b'[]', etag=..., token=34)
+        """
         condition = {"IfNoneMatch": "*"} if etag is None else {"IfMatch": etag}
         try:
             self._client.put_object(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from functools import cache
 
 from coterie.client import aio, elections, fifos, holdings, jobs, rooms, semaphores, session, tasks
 from coterie.client.sync import SyncClient, SyncSession
@@ -34,9 +35,10 @@ KINDS: dict[str, tuple[type, ...]] = {
     "leadership": (elections.Candidacy,),
     "leading": (elections.Candidacy,),
 }
-_USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!py\b)([a-z_]+)\b(?![./-]\w)")
+_USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!py\b|md\b)([a-z_]+)\b(?![./-]\w)")
 
 
+@cache
 def has(kind: type, attribute: str) -> bool:
     """Return whether a class has a method, a property, or an attribute that `__init__` sets."""
     sources = [inspect.getsource(base) for base in kind.__mro__ if base is not object]

@@ -167,7 +167,6 @@ def leaves(nav: object) -> Iterator[str]:
 def test_pages_load_nothing_from_other_hosts() -> None:
     """Fonts, scripts and images are local."""
     assert CONFIG["theme"]["font"] is False
-    assert CONFIG["plugins"] == ["search", "offline"]
     assert not {"extra_javascript", "hooks", "repo_url"} & CONFIG.keys()
     for page in pages():
         found = re.findall(r"!\[[^\]]*\]\(http|<(?:script|link|img|iframe)\b", text_of(page))

@@ -53,6 +53,12 @@ class Client(BaseClient):
         OSError: the file of certificate authorities cannot be read (`ssl.SSLError`: it has none).
 
     A client belongs to the event loop in which it is first used.
+
+    Examples:
+        >>> async with Client("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
+        ...     async with client.session() as session, session.lock("orders") as lock:
+        ...         print(lock.state)
+        held
     """
 
     def session(
@@ -69,35 +75,70 @@ class Client(BaseClient):
 
         Args:
             ttl: the cluster ends the session this long after its last renewal.
-            name, meta: shown to those who look at the cluster.
+            name: name of the session; other clients see it.
+            meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
                 it holds. If it has expired, a new session is opened.
+
+        Examples:
+            >>> async with client.session(ttl="30s", name="importer") as session:
+            ...     print(session.state)
+            held
         """
         return Session(
             self, ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
         )
 
     def semaphore(self, name: str) -> Semaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`."""
+        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
+
+        Examples:
+            >>> await client.semaphore("gpus").set_limit(4)
+            {'name': 'gpus', 'limit': 4, ...}
+        """
         return Semaphore(self, name)
 
     def resource(self, name: str) -> Resource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`."""
+        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+
+        Examples:
+            >>> offer = await session.issue("printers", "floor-1")
+            >>> await client.resource("printers").show()
+            {...'floor-1'...}
+        """
         return Resource(self, name)
 
     def fifo(self, name: str) -> Fifo:
-        """Return a FIFO queue: `async with client.fifo("checkout").turn() as turn`."""
+        """Return a FIFO queue.
+
+        Examples:
+            >>> checkout = client.fifo("checkout")
+            >>> settings = await checkout.create()
+            >>> async with checkout.turn(wait="5m") as turn:
+            ...     print(turn.state)
+            held
+        """
         return Fifo(self, name)
 
     def room(self, name: str) -> Room:
-        """Return a waiting room."""
+        """Return a waiting room.
+
+        Examples:
+            >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+            {...'window_size': 100, ...}
+        """
         return Room(self, name)
 
     def tube(self, name: str) -> Tube:
-        """Return a tube of jobs."""
+        """Return a tube of jobs.
+
+        Examples:
+            >>> await client.tube("mail").put("welcome")
+            PutJob(job=..., tube='mail', state='ready')
+        """
         return Tube(self, name)
 
     def worker(
@@ -123,6 +164,15 @@ class Client(BaseClient):
             max_failures: bury a job without a dead letter after this many failures; None: never.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
+
+        Examples:
+            >>> async def send(job):
+            ...     print(job.body)
+            ...     worker.stop()
+            >>> put = await client.tube("mail").put("welcome")
+            >>> worker = client.worker("mail", handle=send, concurrency=4)
+            >>> await worker.run()
+            welcome
         """
         return Worker(
             self,
@@ -137,7 +187,12 @@ class Client(BaseClient):
         )
 
     def pool(self, name: str) -> Pool:
-        """Return a pool of tasks."""
+        """Return a pool of tasks.
+
+        Examples:
+            >>> await client.pool("imports").put(["customers", "orders"])
+            {'pool': 'imports', 'added': 2, ...}
+        """
         return Pool(self, name)
 
     def runner(
@@ -167,6 +222,16 @@ class Client(BaseClient):
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_error: called with a task and the exception it raised, or with None and an error of the
                 cluster.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... async def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> await runner.run()
+            orders
         """
         return Runner(
             self,
@@ -196,8 +261,14 @@ class Client(BaseClient):
             group: name of the group.
             name: name of this candidate's session, shown to those who read the leader.
             ttl: if the leader dies, there is no leader for this time.
-            on_elected, on_deposed: called with the fencing token when this candidate becomes the leader,
-                and when its leadership ends, for any reason.
+            on_elected: called with the fencing token when this candidate becomes the leader.
+            on_deposed: called with the fencing token when its leadership ends, for any reason.
+
+        Examples:
+            >>> async def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> await client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
         """
         return Election(
             self, group, name=name, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed

@@ -17,6 +17,11 @@ class Barrier(HeldBySession):
     """A barrier: `async with` enters when `size` sessions are there, and leaves.
 
     Use one session for each participant: to the cluster, the tasks of a session are one.
+
+    Examples:
+        >>> async with session.barrier("load-test", size=1):
+        ...     print("all are here")
+        all are here
     """
 
     kind: ClassVar[str] = "barrier"
@@ -43,6 +48,11 @@ class Barrier(HeldBySession):
 
         Raises:
             LockLost: the session ended, so that the others may have gone on without this one.
+
+        Examples:
+            >>> async with session.barrier("load-test", size=1) as barrier:
+            ...     await barrier.finish(wait="10m")
+            0
         """
         own, client = self._own(), self.session.client
         grant = own._current_grant()

@@ -131,6 +131,11 @@ class BaseClient:
         Sessions opened by `open_session` stay open; close them with `close_session`. Requests in
         progress have a few seconds to finish. After that, every use of the client raises a
         `RuntimeError`.
+
+        Examples:
+            >>> await client.close()
+            >>> session.state
+            'free'
         """
         self._forget_parent()
         if self._closing is None:
@@ -170,7 +175,13 @@ class BaseClient:
         meta: Mapping[str, object] | None = None,
         timeout_ms: int | None = None,
     ) -> OpenedSession:
-        """Open a session without renewing it. It expires `ttl_ms` after its last renewal."""
+        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000, name="importer")
+            >>> opened.expires_in_ms
+            60000
+        """
         body: dict[str, object] = {"ttl": f"{ttl_ms}ms"}
         if name is not None:
             body["name"] = name
@@ -188,6 +199,11 @@ class BaseClient:
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
+
+        Examples:
+            >>> renewed = await client.keepalive(session.id)
+            >>> renewed.expires_in_ms
+            10000
         """
         # Without a key, so that each attempt renews from its own sending time. With a key, a repeated
         # response would promise time that has already passed.
@@ -209,7 +225,12 @@ class BaseClient:
         return renewed_in(response.body, sessions, response.last_sent_ms)
 
     async def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately."""
+        """Close a session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.close_session(opened.session)
+        """
         request = Request("DELETE", path_of("sessions", session), key=new_key())
         await self.call(request, timeout_ms=timeout_ms)
 
@@ -248,6 +269,11 @@ class BaseClient:
 
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.acquire(opened.session, "orders", wait_ms=5_000)
+            LockGrant(name='orders', token=..., mode='exclusive', session=...)
         """
         body: dict[str, object] = {"session": session, "wait": f"{wait_ms}ms"}
         if is_shared:
@@ -261,31 +287,65 @@ class BaseClient:
     async def release(
         self, session: str, name: str, token: int, *, timeout_ms: int | None = None
     ) -> None:
-        """Release a lock acquired by `acquire`."""
+        """Release a lock acquired by `acquire`.
+
+        Raises:
+            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> grant = await client.acquire(opened.session, "orders")
+            >>> await client.release(opened.session, "orders", grant.token)
+        """
         body = {"session": session, "token": token}
         request = Request("POST", path_of("locks", name, "release"), body, key=new_key())
         await self.call(request, timeout_ms=timeout_ms)
 
     async def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
-        """Return whether a fencing token belongs to a current grant of the lock."""
+        """Return whether a fencing token belongs to a current grant of the lock.
+
+        Examples:
+            >>> async with session.lock("orders") as lock:
+            ...     await client.check("orders", lock.token)
+            TokenCheck(valid=True, current_token=...)
+        """
         path = path_of("locks", name, "check")
         request = Request("POST", path, {"token": token}, is_repeatable=True)
         return value_of(await self.call(request, timeout_ms=timeout_ms), TokenCheck)
 
     async def lock(self, name: str, *, timeout_ms: int | None = None) -> LockState:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`."""
+        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+
+        Examples:
+            >>> await client.lock("orders")
+            LockState(name='orders', holders=[], waiters=[])
+        """
         request = Request("GET", path_of("locks", name))
         return value_of(await self.call(request, timeout_ms=timeout_ms), LockState)
 
     # The cluster.
 
     async def cluster(self, *, timeout_ms: int | None = None) -> ClusterState:
-        """Return the state of the cluster, as the responding node sees it."""
+        """Return the state of the cluster, as the responding node sees it.
+
+        Examples:
+            >>> state = await client.cluster()
+            >>> state.leader
+            'n1'
+        """
         request = Request("GET", path_of("cluster"))
         return value_of(await self.call(request, timeout_ms=timeout_ms), ClusterState)
 
     async def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> Leadership:
-        """Transfer the leadership to a node, or to the most suitable one."""
+        """Transfer the leadership to a node, or to the most suitable one.
+
+        Raises:
+            NodeNotFound: the cluster has no such node.
+
+        Examples:
+            >>> await client.transfer("n1")
+            Leadership(leader='n1', term=...)
+        """
         body: dict[str, object] = {} if to is None else {"to": to}
         request = Request("POST", path_of("cluster", "transfer"), body)
         return value_of(await self.call(request, timeout_ms=timeout_ms), Leadership)
@@ -298,6 +358,11 @@ class BaseClient:
         Args:
             session: id of the session.
             want: a path such as `/locks/orders`; by default, everything the session waits for.
+
+        Examples:
+            >>> async with client.session(name="importer") as other, other.lock("orders"):
+            ...     await client.explain(session.id, "/locks/orders")
+            {...'position': 1, ...'holders': [{'session': ...}], ...}
         """
         query = {"session": session} if want is None else {"session": session, "want": want}
         request = Request("GET", f"{path_of('explain')}?{urlencode(query)}")
@@ -322,6 +387,11 @@ class BaseClient:
 
         Raises:
             BatchRefused: the batch is atomic, and a command was refused.
+
+        Examples:
+            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
+            >>> [result["status"] for result in await client.batch(puts)]
+            [201, 201]
         """
         body = {"commands": [command_of(command) for command in commands], "atomic": atomic}
         request = Request("POST", path_of("batch"), body, key=new_key())
@@ -351,6 +421,13 @@ class BaseClient:
 
         Raises:
             Refused: the request is invalid.
+
+        Examples:
+            >>> token = await session.lock("orders").acquire()
+            >>> async for event in client.watch("/locks/", after=0):
+            ...     print(event.what, event.path)
+            ...     break
+            granted /locks/orders
         """
         query = [("path", path) for path in paths]
         if session is not None:
@@ -410,6 +487,12 @@ class BaseClient:
             request: the request, such as `Request("GET", path_of("locks", "orders"))`.
             timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
             policy: retry policy of this call, instead of the client's.
+
+        Examples:
+            >>> from coterie.client.core import Request
+            >>> response = await client.call(Request("GET", "/v1/locks?prefix=orders"))
+            >>> response.body["locks"]
+            []
         """
         policy = self._policy if policy is None else policy
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)

@@ -142,6 +142,11 @@ class BaseSession:
         Raises:
             CoterieError: the session could not be opened. If the error is indefinite, a session may
                 exist until the end of its TTL.
+
+        Examples:
+            >>> session = await client.session(ttl="30s").open()
+            >>> session.state
+            'held'
         """
         if self._own_renewer is not None or self._is_opening:
             raise RuntimeError("the session is already open; create another one")
@@ -182,6 +187,11 @@ class BaseSession:
 
         If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
         from any task. Tasks that hold something or wait under this session are cancelled.
+
+        Examples:
+            >>> await session.close()
+            >>> session.state
+            'free'
         """
         renewer = self._own_renewer
         if renewer is None or renewer.is_stopped or self._pid != os.getpid():
@@ -265,6 +275,10 @@ class BaseSession:
 
         Raises:
             LockLost: the session is lost, with everything it held.
+
+        Examples:
+            >>> for row in range(1000):
+            ...     session.demand()  # sends no request
         """
         self._renewer.demand()
 

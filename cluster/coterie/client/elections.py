@@ -49,7 +49,14 @@ class Leader(msgspec.Struct, frozen=True):
 
 
 class Election(Service):
-    """The election of a group: read the leader, or become a candidate."""
+    """The election of a group: read the leader, or become a candidate.
+
+    Examples:
+        >>> async def lead(leadership):
+        ...     print("leading", leadership.group)
+        >>> await client.election("scheduler", name="web-1").run(lead)
+        leading scheduler
+    """
 
     def __init__(
         self,
@@ -70,7 +77,13 @@ class Election(Service):
         self._on_deposed = on_deposed
 
     async def leader(self) -> Leader | None:
-        """Return the current leader."""
+        """Return the current leader.
+
+        Examples:
+            >>> async with client.session(name="web-1") as web, web.candidate("scheduler"):
+            ...     await client.election("scheduler").leader()
+            Leader(session=..., token=..., name='web-1')
+        """
         holders = (await self._client.lock(ELECTION + self._group)).holders
         if not holders:
             return None
@@ -100,6 +113,12 @@ class Election(Service):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> async def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> await client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
         """
         async with self._running(signals, grace):
             while not self._stopping.is_set():
@@ -117,6 +136,12 @@ class Election(Service):
 
         Args:
             grace: time that a function in a thread has; by default, unlimited.
+
+        Examples:
+            >>> election = client.election("scheduler")
+            >>> async def lead(leadership):
+            ...     election.stop()
+            >>> await election.run(lead)
         """
         super().stop(grace=grace)
         self._cancel_calls()

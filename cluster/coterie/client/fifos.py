@@ -33,7 +33,15 @@ TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found"})
 
 
 class Fifo(BaseObject):
-    """A FIFO queue."""
+    """A FIFO queue.
+
+    Examples:
+        >>> checkout = client.fifo("checkout")
+        >>> settings = await checkout.create()
+        >>> async with checkout.turn(wait="5m") as turn:
+        ...     print(turn.state)
+        held
+    """
 
     collection: ClassVar[str] = "fifos"
 
@@ -57,6 +65,10 @@ class Fifo(BaseObject):
 
         Raises:
             FifoExists: it exists with other settings.
+
+        Examples:
+            >>> await client.fifo("checkout").create(done_timeout="2m")
+            {...'done_timeout_ms': 120000, ...}
         """
         body: dict[str, object] = {"name": self.name}
         timeouts = {
@@ -76,11 +88,28 @@ class Fifo(BaseObject):
         return (await self.client.call(request)).body
 
     async def show(self) -> dict[str, Any]:
-        """Return the settings and the first page of the queue."""
+        """Return the settings and the first page of the queue.
+
+        Raises:
+            FifoNotFound: the queue does not exist.
+
+        Examples:
+            >>> settings = await client.fifo("checkout").create()
+            >>> await client.fifo("checkout").show()
+            {'fifo': 'checkout', ...}
+        """
         return await self._call("GET")
 
     async def delete(self, *, force: bool = False) -> None:
-        """Delete the queue. With `force`, delete it even if it has tickets."""
+        """Delete the queue. With `force`, delete it even if it has tickets.
+
+        Raises:
+            FifoInUse: it has tickets, and `force` is not set.
+
+        Examples:
+            >>> settings = await client.fifo("checkout").create()
+            >>> await client.fifo("checkout").delete(force=True)
+        """
         query = "?force=true" if force else ""
         request = Request("DELETE", path_of("fifos", self.name) + query, key=new_key())
         await self.client.call(request)
@@ -91,6 +120,13 @@ class Fifo(BaseObject):
         Args:
             wait: maximum time to wait; by default, unlimited.
             on_state: called with "grace" and "lost" when the time of the turn ends.
+
+        Examples:
+            >>> checkout = client.fifo("checkout")
+            >>> settings = await checkout.create()
+            >>> async with checkout.turn(wait="5m") as turn:
+            ...     print(turn.state)
+            held
         """
         return Turn(self, wait=wait, on_state=on_state)
 
@@ -100,6 +136,12 @@ class Turn(Acquirable):
 
     Attributes:
         ticket: id of the ticket; empty before the client joins the queue.
+
+    Examples:
+        >>> settings = await client.fifo("checkout").create()
+        >>> async with client.fifo("checkout").turn() as turn:
+        ...     await turn.status()
+        {...'state': 'accepted', ...}
     """
 
     kind: ClassVar[str] = "turn"
@@ -122,7 +164,14 @@ class Turn(Acquirable):
         return self._own_renewer
 
     async def status(self) -> dict[str, Any]:
-        """Return `state`, `position`, `ahead` and `eta_ms` of the ticket."""
+        """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
+
+        Examples:
+            >>> settings = await client.fifo("checkout").create()
+            >>> async with client.fifo("checkout").turn() as turn:
+            ...     await turn.status()
+            {...'state': 'accepted', ...}
+        """
         return await self.fifo._call("GET", None, "tickets", self.ticket)
 
     async def _acquire(self, wait: Length | None) -> int:

@@ -108,6 +108,11 @@ class Held:
 
         Raises:
             LockLost: it is not held, or may be held by another client.
+
+        Examples:
+            >>> async with session.lock("orders") as lock:
+            ...     for row in range(1000):
+            ...         lock.demand()  # sends no request
         """
         self._current_grant()
 
@@ -252,6 +257,12 @@ class Acquirable(Held):
         Raises:
             Refused: it was not free in time; the error has the holder.
             LockLost: it was lost before it could be used.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = await lock.acquire(wait="5s")
+            >>> lock.state
+            'held'
         """
         own = self._unused()
         own._user = weakref.ref(caller())
@@ -266,6 +277,13 @@ class Acquirable(Held):
 
         Raises:
             LockLost: it was not held any more.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = await lock.acquire()
+            >>> await lock.release()
+            >>> lock.state
+            'free'
         """
         await self._own()._release()
 

@@ -60,7 +60,13 @@ class HeldBySession(Acquirable):
         return self.session._renewer
 
     async def check(self) -> bool:
-        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`."""
+        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        Examples:
+            >>> async with session.lock("orders") as lock:
+            ...     await lock.check()
+            True
+        """
         grant, own = self._current_grant(), self._own()
         is_valid = await self._is_valid(grant)
         if not is_valid and grant is own._grant:
@@ -265,6 +271,11 @@ class Lock(HeldBySession):
 
     Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
     To share a lock between them, use one session for each.
+
+    Examples:
+        >>> async with session.lock("prices", shared=True) as lock:
+        ...     print(lock.name, lock.state)
+        prices held
     """
 
     kind: ClassVar[str] = "lock"
@@ -304,7 +315,13 @@ class Lock(HeldBySession):
 
 
 class Locks(HeldBySession):
-    """Several locks, acquired in one step. `token` is the newest of their `tokens`."""
+    """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Examples:
+        >>> async with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+        ...     sorted(locks.tokens)
+        ['account/1', 'account/2', 'rates']
+    """
 
     kind: ClassVar[str] = "lock"
 
@@ -381,6 +398,11 @@ class Candidacy(Lock):
 
     Attributes:
         group: name of the group.
+
+    Examples:
+        >>> async with session.candidate("scheduler") as leadership:
+        ...     print("leading", leadership.group)
+        leading scheduler
     """
 
     kind: ClassVar[str] = "leadership"
@@ -390,12 +412,25 @@ class Candidacy(Lock):
         self.group = group
 
     async def resign(self) -> None:
-        """End the leadership. The next candidate is elected."""
+        """End the leadership. The next candidate is elected.
+
+        Examples:
+            >>> leadership = session.candidate("scheduler")
+            >>> token = await leadership.acquire()
+            >>> await leadership.resign()
+        """
         await self.release()
 
 
 class Units(HeldBySession):
-    """Units of a semaphore. Each grant has its own fencing token."""
+    """Units of a semaphore. Each grant has its own fencing token.
+
+    Examples:
+        >>> settings = await client.semaphore("gpus").set_limit(4)
+        >>> async with session.semaphore("gpus", units=2) as gpus:
+        ...     gpus.units
+        2
+    """
 
     kind: ClassVar[str] = "semaphore"
 
@@ -426,6 +461,13 @@ class Units(HeldBySession):
 
         Raises:
             LockLost: they were not held any more.
+
+        Examples:
+            >>> settings = await client.semaphore("gpus").set_limit(4)
+            >>> async with session.semaphore("gpus", units=3) as gpus:
+            ...     await gpus.release(1)
+            ...     gpus.units
+            2
         """
         own = self._own()
         if units is None or units >= own._left:
@@ -484,6 +526,12 @@ class Claim(HeldBySession):
     """A ticket issued by another session.
 
     The claim is lost when the issuer revokes the ticket, or ends. The next renewal reports this.
+
+    Examples:
+        >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+        >>> async with client.session() as other, other.claim("printers") as claim:
+        ...     print(claim.ticket, claim.data)
+        floor-1 10.0.0.7
     """
 
     kind: ClassVar[str] = "ticket"
@@ -567,6 +615,11 @@ class Offer(Held):
     Attributes:
         resource: name of the resource.
         ticket: name of the ticket.
+
+    Examples:
+        >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+        >>> offer.state
+        'held'
     """
 
     kind: ClassVar[str] = "offer"
@@ -603,7 +656,12 @@ class Offer(Held):
         self.session._offers[self.name] = self
 
     async def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it loses it immediately."""
+        """Revoke the ticket. A session that has claimed it loses it immediately.
+
+        Examples:
+            >>> offer = await session.issue("printers", "floor-1")
+            >>> await offer.revoke()
+        """
         self._grant = None
         self.session._offers.pop(self.name, None)
         request = Request("DELETE", f"{self._path}?session={self.session.id}", key=new_key())

@@ -79,7 +79,12 @@ def _checked(letter: DeadLetter) -> DeadLetter:
 
 
 class Tube(BaseObject):
-    """A tube of jobs."""
+    """A tube of jobs.
+
+    Examples:
+        >>> await client.tube("mail").put("welcome")
+        PutJob(job=..., tube='mail', state='ready')
+    """
 
     collection: ClassVar[str] = "tubes"
 
@@ -108,6 +113,10 @@ class Tube(BaseObject):
 
         Raises:
             DuplicateKey: the tube has a job with this key.
+
+        Examples:
+            >>> await client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
+            PutJob(job=..., tube='mail', state='delayed')
         """
         fields: dict[str, object] = {"body": payload_of(body)}
         if priority:
@@ -130,6 +139,11 @@ class Tube(BaseObject):
 
         Returns:
             True if no worker will get the job; False if one has it, or had it.
+
+        Examples:
+            >>> put = await client.tube("mail").put("reminder", delay="1h", key="order/7")
+            >>> await client.tube("mail").cancel("order/7")
+            True
         """
         if isinstance(job, int):
             path = path_of("jobs", str(job))
@@ -141,15 +155,36 @@ class Tube(BaseObject):
     async def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
     ) -> list[Job]:
-        """Reserve up to `limit` jobs. The list is empty if there was none within `wait`."""
+        """Reserve up to `limit` jobs. The list is empty if there was none within `wait`.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> for job in await client.tube("mail").reserve(wait="10s"):
+            ...     async with job:
+            ...         print(job.body, job.attempt)
+            welcome 1
+        """
         return await reserve(self.client, (self.name,), wait=wait, limit=limit, on_state=on_state)
 
     async def show(self) -> dict[str, Any]:
-        """Return the number of jobs in each state."""
+        """Return the number of jobs in each state.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> await client.tube("mail").show()
+            {...'ready': 1, ...}
+        """
         return await self._call("GET")
 
     async def pause(self, length: Length) -> None:
-        """Hand out no jobs for this time; 0 ends a pause."""
+        """Hand out no jobs for this time; 0 ends a pause.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> await client.tube("mail").pause("10m")
+            >>> await client.tube("mail").reserve()
+            []
+        """
         await self._call("PUT", {"for": f"{ms_of(length, 'length')}ms"}, "pause")
 
     async def purge(self, state: str | None = None) -> int:
@@ -159,6 +194,11 @@ class Tube(BaseObject):
 
         Args:
             state: delete only jobs that are "ready", "delayed", "reserved" or "buried".
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> await client.tube("mail").purge("ready")
+            1
         """
         body = {} if state is None else {"state": state}
         purged: int = 0
@@ -173,7 +213,13 @@ class Tube(BaseObject):
                 return purged
 
     async def kick(self, most: int = 1) -> int:
-        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many."""
+        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
+
+        Examples:
+            >>> put = await client.tube("mail").put("reminder", delay="1h")
+            >>> await client.tube("mail").kick(100)
+            1
+        """
         kicked: int = (await self._call("POST", {"bound": most}, "kick"))["kicked"]
         return kicked
 
@@ -190,6 +236,13 @@ class Job(Attempt):
         key: unique key within the tube, or None.
         priority: jobs with smaller numbers come first.
         dead_letter: where the job is moved after too many failed attempts, or None.
+
+    Examples:
+        >>> put = await client.tube("mail").put("welcome")
+        >>> for job in await client.tube("mail").reserve(wait="10s"):
+        ...     async with job:
+        ...         print(job.body, job.attempt)
+        welcome 1
     """
 
     kind: ClassVar[str] = "job"
@@ -237,7 +290,14 @@ class Job(Attempt):
         return f"job {self.id} of {self.tube}"
 
     def keep(self, owner: asyncio.Task[Any] | threading.Thread | None = None) -> None:
-        """Renew the reservation until the job ends, its owner ends, or this object is not used any more."""
+        """Renew the reservation until the job ends, its owner ends, or this object is not used any more.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> job.keep()
+            >>> await job.done()
+        """
         self._renewer.owner = Owner(owner, self)
         self._renewer.start()
 
@@ -246,12 +306,26 @@ class Job(Attempt):
 
         Raises:
             LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> await job.touch()
         """
         self.demand()
         await self._lost_if_refused(self._renewer.renew_now())
 
     async def done(self) -> None:
-        """Delete the job, because it is done."""
+        """Delete the job, because it is done.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> await job.done()
+        """
         await self._end("delete", {})
 
     async def release(
@@ -265,9 +339,18 @@ class Job(Attempt):
         """Release the job for another attempt.
 
         Args:
-            delay, at: when the job is ready again, as for `Tube.put`.
+            delay: time until the job is ready again.
+            at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> await job.release(delay="5m", error=TimeoutError("mail server"))
         """
         body = _with_error(error)
         if at is not None:
@@ -284,6 +367,14 @@ class Job(Attempt):
         Args:
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> await job.bury(error=ValueError("invalid address"))
         """
         await self._end("bury", _with_priority(_with_error(error), priority))
 
@@ -425,7 +516,17 @@ OnError: TypeAlias = Verdict | Callable[[Job, Exception], Verdict]
 
 
 class Worker(AttemptService):
-    """Reserves jobs, and calls a handler with each."""
+    """Reserves jobs, and calls a handler with each.
+
+    Examples:
+        >>> async def send(job):
+        ...     print(job.body)
+        ...     worker.stop()
+        >>> put = await client.tube("mail").put("welcome")
+        >>> worker = client.worker("mail", handle=send, concurrency=4)
+        >>> await worker.run()
+        welcome
+    """
 
     def __init__(
         self,
@@ -467,6 +568,15 @@ class Worker(AttemptService):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> async def send(job):
+            ...     print(job.body)
+            ...     worker.stop()
+            >>> put = await client.tube("mail").put("welcome")
+            >>> worker = client.worker("mail", handle=send, concurrency=4)
+            >>> await worker.run()
+            welcome
         """
         async with self._running(signals, grace):
             while not self._stopping.is_set():

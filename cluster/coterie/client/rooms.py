@@ -39,7 +39,12 @@ class PlaceStatus(msgspec.Struct, frozen=True):
 
 
 class Room(BaseObject):
-    """A waiting room."""
+    """A waiting room.
+
+    Examples:
+        >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+        {...'window_size': 100, ...}
+    """
 
     collection: ClassVar[str] = "rooms"
 
@@ -52,6 +57,10 @@ class Room(BaseObject):
             window_size: number of places admitted together.
             window_interval: time between two admissions.
             active_windows: number of windows for which a place stays active.
+
+        Examples:
+            >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+            {...'window_size': 100, ...}
         """
         body: dict[str, object] = {
             "window_size": window_size,
@@ -61,21 +70,54 @@ class Room(BaseObject):
         return await self._call("PUT", body)
 
     async def show(self) -> dict[str, Any]:
-        """Return the settings and counters."""
+        """Return the settings and counters.
+
+        Raises:
+            RoomNotFound: the room does not exist.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> await room.show()
+            {'room': 'sale', ...}
+        """
         return await self._call("GET")
 
     async def delete(self) -> None:
-        """Delete the room with all its places."""
+        """Delete the room with all its places.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> await room.delete()
+        """
         await self._call("DELETE")
 
     async def join(self) -> Place:
-        """Take a place at the end of the queue."""
+        """Take a place at the end of the queue.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = await room.join()
+            >>> place.standing
+            PlaceStatus(position=1, ...)
+        """
         request = Request("POST", path_of("rooms", self.name, "join"), key=new_key())
         response = await self.client.call(request)
         return Place(self, response.body["token"], value_of(response, PlaceStatus))
 
     def place(self, token: str) -> Place:
-        """Return the place that belongs to a pass."""
+        """Return the place that belongs to a pass.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = await room.join()
+            >>> cookie = place.token
+            >>> await room.place(cookie).status()
+            PlaceStatus(position=1, ...)
+        """
         return Place(self, token, None)
 
 
@@ -85,6 +127,13 @@ class Place:
     Attributes:
         token: the signed pass; it is all that a client needs to use the place.
         standing: the last known status; None if it was never read.
+
+    Examples:
+        >>> room = client.room("sale")
+        >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+        >>> place = await room.join()
+        >>> place.standing
+        PlaceStatus(position=1, ...)
     """
 
     def __init__(self, room: Room, token: str, standing: PlaceStatus | None):
@@ -97,6 +146,14 @@ class Place:
 
         Raises:
             PassInvalid: the pass does not belong to this room.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = await room.join()
+            >>> cookie = place.token
+            >>> await room.place(cookie).status()
+            PlaceStatus(position=1, ...)
         """
         path = path_of("rooms", self.room.name, "status")
         response = await self.room.client.call(Request("GET", path, bearer=self.token))
@@ -109,6 +166,13 @@ class Place:
         Raises:
             NotYourTurn: the place was not active within `wait`.
             LockLost: the place has expired.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = await room.join()
+            >>> await place.until_active(wait="10m")
+            PlaceStatus(position=1, status='active', ahead=0, eta_ms=0)
         """
         clock = self.room.client.clock
         until_ms = None if wait is None else clock() + ms_of(wait, "wait")

@@ -150,6 +150,12 @@ class Service:
 
         Args:
             grace: after this time, cancel the functions in progress and release their work.
+
+        Examples:
+            >>> async def lead(leadership):
+            ...     election.stop(grace="10s")
+            >>> election = client.election("scheduler")
+            >>> await election.run(lead)
         """
         self._stopping.set()
         if grace is not None and self._loop is not None:

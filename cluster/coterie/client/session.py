@@ -28,6 +28,11 @@ class Session(BaseSession):
 
     Attributes:
         ttl_ms: the cluster ends the session this long after its last renewal.
+
+    Examples:
+        >>> async with client.session(ttl="30s") as session:
+        ...     print(session.state, session.ttl_ms)
+        held 30000
     """
 
     ttl_ms: int
@@ -51,6 +56,11 @@ class Session(BaseSession):
             priority: waiters with smaller numbers come first.
             note: what the lock is held for, such as "deploy 812"; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> async with session.lock("orders", wait="1m", note="deploy 812") as lock:
+            ...     print(lock.state)
+            held
         """
         return Lock(
             self,
@@ -75,7 +85,14 @@ class Session(BaseSession):
         Args:
             names: locks to hold exclusively.
             shared: locks to share with other sessions.
-            wait, priority, on_state: as for `lock`.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> async with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+            ...     sorted(locks.tokens)
+            ['account/1', 'account/2', 'rates']
         """
         return Locks(self, names, shared, wait=wait, priority=priority, on_state=on_state)
 
@@ -96,7 +113,16 @@ class Session(BaseSession):
         Args:
             name: name of the semaphore.
             units: number of units.
-            wait, priority, note, on_state: as for `lock`.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            note: what they are held for; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> settings = await client.semaphore("gpus").set_limit(4)
+            >>> async with session.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
         """
         return Units(self, name, units, wait=wait, priority=priority, note=note, on_state=on_state)
 
@@ -109,7 +135,12 @@ class Session(BaseSession):
             name: name of the barrier.
             size: number of sessions that have to be there.
             wait: maximum time to wait for the others.
-            on_state: as for `lock`.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> async with session.barrier("load-test", size=1):
+            ...     print("all are here")
+            all are here
         """
         return Barrier(self, name, size, wait=wait, on_state=on_state)
 
@@ -126,7 +157,14 @@ class Session(BaseSession):
         Args:
             resource: name of the resource.
             ticket: name of the ticket; by default, the free one that was issued first.
-            wait, on_state: as for `lock`.
+            wait: maximum time to wait.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+            >>> async with client.session() as other, other.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
         """
         return Claim(self, resource, ticket, wait=wait, on_state=on_state)
 
@@ -141,15 +179,32 @@ class Session(BaseSession):
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and keeps the claim.
+
+        Examples:
+            >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+            >>> offer.state
+            'held'
         """
         offer = Offer(self, resource, ticket, data, on_state=on_state)
         await offer._issue()
         return offer
 
     def candidate(self, group: str, *, wait: Length = "1h") -> Candidacy:
-        """Return a candidate for the leadership of a group; `async with` waits until it is elected."""
+        """Return a candidate for the leadership of a group; `async with` waits until it is elected.
+
+        Examples:
+            >>> async with session.candidate("scheduler") as leadership:
+            ...     print("leading", leadership.group)
+            leading scheduler
+        """
         return Candidacy(self, group, wait=wait)
 
     async def explain(self, want: str | None = None) -> dict[str, Any]:
-        """Explain why this session has to wait: who blocks it, since when, and what would help."""
+        """Explain why this session has to wait: who blocks it, since when, and what would help.
+
+        Examples:
+            >>> async with client.session(name="importer") as other, other.lock("orders"):
+            ...     await session.explain("/locks/orders")
+            {...'position': 1, ...'holders': [{'session': ...}], ...}
+        """
         return await self.client.explain(self.id, want)

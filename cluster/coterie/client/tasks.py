@@ -46,7 +46,12 @@ F = TypeVar("F", bound=Handler[Any])
 
 
 class Pool(BaseObject):
-    """A pool of tasks."""
+    """A pool of tasks.
+
+    Examples:
+        >>> await client.pool("imports").put(["customers", "orders"])
+        {'pool': 'imports', 'added': 2, ...}
+    """
 
     collection: ClassVar[str] = "pools"
 
@@ -66,6 +71,11 @@ class Pool(BaseObject):
             replace: remove all other tasks.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
+
+        Examples:
+            >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
+            >>> await client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
+            {'pool': 'reports', 'added': 1, ...}
         """
         listed: list[dict[str, object]] = [
             {"id": task} if isinstance(task, str) else dict(task) for task in tasks
@@ -81,31 +91,85 @@ class Pool(BaseObject):
         return await self._call("PUT", body, "tasks")
 
     async def show(self) -> dict[str, Any]:
-        """Return the pool, its workers and the first page of its tasks."""
+        """Return the pool, its workers and the first page of its tasks.
+
+        Raises:
+            PoolNotFound: the pool does not exist.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").show()
+            {...'task_count': 1, ...}
+        """
         return await self._call("GET")
 
     async def task(self, task: str) -> dict[str, Any]:
-        """Return one task."""
+        """Return one task.
+
+        Raises:
+            NotFound: the pool or the task does not exist.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").task("sales")
+            {...'id': 'sales', ...}
+        """
         return await self._call("GET", None, "tasks", task)
 
     async def run(self, task: str) -> dict[str, Any]:
-        """Run a scheduled task now. Its schedule does not change."""
+        """Run a scheduled task now. Its schedule does not change.
+
+        Raises:
+            NotFound: the pool or the task does not exist.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").run("sales")
+            {...'started'...}
+        """
         return await self._call("POST", None, "tasks", task, "run")
 
     async def pause(self, task: str) -> None:
-        """Pause a schedule."""
+        """Pause a schedule.
+
+        Raises:
+            TaskNotScheduled: the task has no schedule.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").pause("sales")
+        """
         await self._call("POST", None, "tasks", task, "pause")
 
     async def resume(self, task: str) -> None:
-        """Resume a paused schedule."""
+        """Resume a paused schedule.
+
+        Raises:
+            TaskNotScheduled: the task has no schedule.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").pause("sales")
+            >>> await client.pool("reports").resume("sales")
+        """
         await self._call("POST", None, "tasks", task, "resume")
 
     async def remove(self, task: str) -> None:
-        """Remove a task."""
+        """Remove a task.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").remove("sales")
+        """
         await self._call("DELETE", None, "tasks", task)
 
     async def delete(self) -> None:
-        """Delete the pool with its tasks."""
+        """Delete the pool with its tasks.
+
+        Examples:
+            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> await client.pool("reports").delete()
+        """
         await self._call("DELETE")
 
 
@@ -114,9 +178,20 @@ class Task(Attempt):
 
     Attributes:
         id: id of the task.
+        pool: name of its pool.
         session: the session that holds the task.
         data: data of the task.
         slot_ms: scheduled time in ms since 1970, or None if the task has no schedule.
+
+    Examples:
+        >>> counts = await client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
+        >>> runner = client.runner("imports")
+        >>> @runner.task
+        ... async def load(task):
+        ...     print(task.id, task.data, task.attempt)
+        ...     runner.stop()
+        >>> await runner.run()
+        orders s3://in/7 1
     """
 
     kind: ClassVar[str] = "task"
@@ -146,7 +221,19 @@ class Task(Attempt):
         return self.session.state != "lost"
 
     async def done(self) -> None:
-        """Finish the task."""
+        """Finish the task.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... async def load(task):
+            ...     runner.stop()
+            ...     await task.done()
+            ...     print(task.state)
+            >>> await runner.run()
+            free
+        """
         await self._end("finish", {})
 
     async def release(
@@ -158,6 +245,17 @@ class Task(Attempt):
             delay: time until the next attempt.
             error: the error if the attempt has failed. It is counted and shown.
             final: with an error: no further attempt, until the task is run manually or put again.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... async def load(task):
+            ...     runner.stop()
+            ...     await task.release(delay="10m")
+            >>> await runner.run()
+            >>> await client.pool("imports").task("orders")
+            {...'id': 'orders', ...}
         """
         body: dict[str, object] = {"delay": f"{ms_of(delay, 'delay')}ms"}
         if error is not None:
@@ -202,7 +300,18 @@ class Task(Attempt):
 
 
 class Runner(AttemptService):
-    """Gets its share of a pool's tasks, and calls a function with each."""
+    """Gets its share of a pool's tasks, and calls a function with each.
+
+    Examples:
+        >>> counts = await client.pool("imports").put(["orders"])
+        >>> runner = client.runner("imports", concurrency=4)
+        >>> @runner.task
+        ... async def load(task):
+        ...     print(task.id)
+        ...     runner.stop()
+        >>> await runner.run()
+        orders
+    """
 
     def __init__(
         self,
@@ -242,7 +351,14 @@ class Runner(AttemptService):
     @overload
     def task(self, do: str, /) -> Callable[[F], F]: ...
     def task(self, do: F | str, /) -> F | Callable[[F], F]:
-        """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one."""
+        """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one.
+
+        Examples:
+            >>> runner = client.runner("reports")
+            >>> @runner.task("weekly")
+            ... async def weekly(task):
+            ...     print("report for", task.slot_ms)
+        """
         if not isinstance(do, str):
             self._for_all = do
             return do
@@ -267,6 +383,16 @@ class Runner(AttemptService):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... async def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> await runner.run()
+            orders
         """
         if self._for_all is None and not self._by_id:
             raise RuntimeError("there is no function for the tasks; use @runner.task")

@@ -54,11 +54,6 @@ CannotStart: TypeAlias = local.CannotStart
 class ProcessCluster(Closing):
     """Nodes n1, n2, … in separate processes. Use it as a context manager, or close it.
 
-        with ProcessCluster(folder) as cluster, cluster.sync_client() as client:
-            killed = cluster.kill("leader")
-            ...
-            cluster.restart(killed)
-
     All processes that it starts end with it, and (on Linux) with this process.
 
     Args:
@@ -70,6 +65,12 @@ class ProcessCluster(Closing):
     Raises:
         CannotStart: the cluster did not start; the message contains the last log lines of its
             nodes.
+
+    Examples:
+        >>> from coterie.testing import ProcessCluster
+        >>> with ProcessCluster(tmp_path, nodes=1) as cluster:
+        ...     cluster.leader()
+        'n1'
     """
 
     def __init__(
@@ -95,7 +96,13 @@ class ProcessCluster(Closing):
             raise
 
     def close(self) -> None:
-        """Close the remaining sync clients, and stop all nodes. May be called again."""
+        """Close the remaining sync clients, and stop all nodes. May be called again.
+
+        Examples:
+            >>> from coterie.testing import ProcessCluster
+            >>> cluster = ProcessCluster(tmp_path, nodes=1)
+            >>> cluster.close()
+        """
         if self._portal.is_closed:
             return
         try:
@@ -122,7 +129,12 @@ class ProcessCluster(Closing):
         return self._local.endpoints
 
     def url_of(self, node: str) -> str:
-        """Return the base URL of a node."""
+        """Return the base URL of a node.
+
+        Examples:
+            >>> coterie_cluster.url_of("n2")
+            'http://127.0.0.1:...'
+        """
         return self._local.members[self._named(node)].url
 
     def client(
@@ -139,8 +151,13 @@ class ProcessCluster(Closing):
         It can replace `Client` in the tested program.
 
         Args:
-            endpoints, tls: ignored; the client always connects to these nodes by plain HTTP.
+            endpoints: ignored; the client always connects to these nodes by plain HTTP.
+            tls: ignored.
             token: as for `Client`; ignored if the cluster has no access control.
+
+        Examples:
+            >>> async with coterie_cluster.client() as client:
+            ...     put = await client.tube("mail").put("welcome")
         """
         token = token if self._access else None
         return Client(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
@@ -154,7 +171,12 @@ class ProcessCluster(Closing):
         tls: ssl.SSLContext | str | Path | None = None,
         token: str | Path | None = None,
     ) -> SyncClient:
-        """Like `client`, but without `async`. It is closed with the cluster, if it is still open."""
+        """Like `client`, but without `async`. It is closed with the cluster, if it is still open.
+
+        Examples:
+            >>> with coterie_cluster.sync_client() as client:
+            ...     put = client.tube("mail").put("welcome")
+        """
         token = token if self._access else None
         made = SyncClient(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
         self._sync_clients.append(made)
@@ -188,7 +210,11 @@ class ProcessCluster(Closing):
         return self._local.running
 
     def state(self, node: str) -> ClusterState | None:
-        """Return the state of the cluster reported by a node; None if it does not respond."""
+        """Return the state of the cluster reported by a node; None if it does not respond.
+
+        Examples:
+            >>> state = coterie_cluster.state("n2")
+        """
         return self._run(self._local.state(self._named(node)))
 
     def leader(self, *, within: Length = READY_WITHIN) -> str:
@@ -196,6 +222,10 @@ class ProcessCluster(Closing):
 
         Raises:
             TimeoutError: they do not agree in time.
+
+        Examples:
+            >>> coterie_cluster.leader() in coterie_cluster.nodes
+            True
         """
         return self._run(self._led(ms_of(within, "within")))
 
@@ -204,6 +234,9 @@ class ProcessCluster(Closing):
 
         Raises:
             TimeoutError: they are not ready in time.
+
+        Examples:
+            >>> coterie_cluster.wait_ready(within="1m")
         """
         self.leader(within=within)
 
@@ -212,6 +245,9 @@ class ProcessCluster(Closing):
 
         Args:
             since: an earlier value of `lines_heard`; omit lines before it.
+
+        Examples:
+            >>> errors = [line for line in coterie_cluster.log("n1") if '"level":"error"' in line]
         """
         with self._lock:
             lines = list(self._lines)
@@ -229,12 +265,22 @@ class ProcessCluster(Closing):
     # Actions.
 
     def kill(self, node: str = LEADER) -> str:
-        """Kill a node by SIGKILL; return its name."""
+        """Kill a node by SIGKILL; return its name.
+
+        Examples:
+            >>> killed = coterie_cluster.kill("leader")
+            >>> coterie_cluster.leader() == killed
+            False
+        """
         return self._run(self._killed(self._named(node)))
 
     def stop(self, node: str = LEADER) -> str:
         """Stop a node by SIGTERM, which transfers its leadership, and wait until it has ended;
         return its name.
+
+        Examples:
+            >>> stopped = coterie_cluster.stop("n2")
+            >>> coterie_cluster.restart(stopped)
         """
         return self._run(self._stopped(self._named(node)))
 
@@ -243,6 +289,10 @@ class ProcessCluster(Closing):
 
         Raises:
             ValueError: a node is running.
+
+        Examples:
+            >>> stopped = coterie_cluster.stop("n2")
+            >>> coterie_cluster.restart(stopped)
         """
         down = [name for name in self.nodes if name not in self.running]
         for name in nodes:
@@ -256,6 +306,10 @@ class ProcessCluster(Closing):
 
         Raises:
             ValueError: the node is not running.
+
+        Examples:
+            >>> paused = coterie_cluster.pause("leader")
+            >>> coterie_cluster.resume(paused)
         """
         name = self._named(node)
         if name not in self.running:
@@ -265,13 +319,25 @@ class ProcessCluster(Closing):
         return name
 
     def resume(self, *nodes: str) -> None:
-        """Resume the given nodes, or all paused ones."""
+        """Resume the given nodes, or all paused ones.
+
+        Examples:
+            >>> paused = coterie_cluster.pause("leader")
+            >>> coterie_cluster.resume(paused)
+        """
         for name in nodes or tuple(self._paused):
             self._paused.discard(name)
             self._local.signal(name, signal.SIGCONT)
 
     def make_whole(self) -> None:
-        """Resume paused nodes, start stopped ones, and wait until all are ready."""
+        """Resume paused nodes, start stopped ones, and wait until all are ready.
+
+        Examples:
+            >>> killed = coterie_cluster.kill("n3")
+            >>> coterie_cluster.make_whole()
+            >>> coterie_cluster.running
+            ('n1', 'n2', 'n3')
+        """
         self.resume()
         self.restart()
 

@@ -58,13 +58,16 @@ _MS = timedelta(milliseconds=1)
 class VirtualCluster(Closing):
     """One node and its clients. Use it as a context manager, or close it.
 
-        with VirtualCluster() as coterie, coterie.sync_client() as client:
-            with client.session(ttl="10s") as session, session.lock("orders") as lock:
-                coterie.advance("1h")
-                assert lock.state == "held"
-
     Args:
         wall: initial wall clock, used by schedules.
+
+    Examples:
+        >>> from coterie.testing import VirtualCluster
+        >>> with VirtualCluster() as coterie, coterie.sync_client() as client:
+        ...     with client.session(ttl="10s") as session, session.lock("orders") as lock:
+        ...         coterie.advance("1m")
+        ...         lock.state
+        'held'
     """
 
     def __init__(self, *, wall: datetime = BEGIN):
@@ -91,7 +94,11 @@ class VirtualCluster(Closing):
             raise
 
     def close(self) -> None:
-        """Close the remaining sync clients, then the node. May be called again."""
+        """Close the remaining sync clients, then the node. May be called again.
+
+        Examples:
+            >>> coterie.close()
+        """
         if self._portal.is_closed:
             return
         for client in self._sync_clients:
@@ -124,8 +131,15 @@ class VirtualCluster(Closing):
         It can replace `Client` in the tested program. It does not retry failed requests.
 
         Args:
-            endpoints, tls, token: ignored; the client always connects to this node by plain HTTP.
-            cut, paused: the initial state; see `cut` and `pause`.
+            endpoints: ignored; the client always connects to this node by plain HTTP.
+            tls: ignored.
+            token: ignored.
+            cut: start disconnected; see `cut`.
+            paused: start paused; see `pause`.
+
+        Examples:
+            >>> async with coterie.client() as client:
+            ...     put = await client.tube("mail").put("welcome")
         """
         way = self._way(cut=cut, paused=paused)
         return VirtualClient(way, self._url, policy=policy, timeout_ms=timeout_ms)
@@ -141,7 +155,11 @@ class VirtualCluster(Closing):
         cut: bool = False,
         paused: bool = False,
     ) -> VirtualSyncClient:
-        """Like `client`, but without `async`. It is closed with the cluster, if it is still open."""
+        """Like `client`, but without `async`. It is closed with the cluster, if it is still open.
+
+        Examples:
+            >>> put = coterie.sync_client().tube("mail").put("welcome")
+        """
         way = self._way(cut=cut, paused=paused)
         made = VirtualSyncClient(way, self._url, policy=policy, timeout_ms=timeout_ms)
         self._sync_clients.append(made)
@@ -168,6 +186,12 @@ class VirtualCluster(Closing):
 
         Args:
             length: a duration such as "30s", 30 (seconds), or a timedelta.
+
+        Examples:
+            >>> put = client.tube("mail").put("reminder", delay="1m")
+            >>> coterie.advance("1m")
+            >>> [job.body for job in client.tube("mail").reserve()]
+            ['reminder']
         """
         passed_ms = ms_of(length)
         with self._one_at_a_time():
@@ -178,6 +202,11 @@ class VirtualCluster(Closing):
 
         Raises:
             ValueError: this time has passed, or has no time zone.
+
+        Examples:
+            >>> coterie.advance_to(coterie.wall.replace(minute=1))
+            >>> print(coterie.wall)
+            2026-01-01 00:01:00+00:00
         """
         if wall.tzinfo is None:
             raise ValueError(f"{wall} has no time zone; use datetime(…, tzinfo=UTC)")
@@ -193,6 +222,11 @@ class VirtualCluster(Closing):
         This is for tests with one thread, which cannot advance the time while they wait. Do not use
         it with a worker or runner in the background: it always waits, so time would advance
         constantly.
+
+        Examples:
+            >>> with coterie.skip_waits():
+            ...     client.tube("mail").reserve(wait="30s")
+            []
         """
         self._run(self._skip(1))
         try:
@@ -210,6 +244,15 @@ class VirtualCluster(Closing):
             TimeoutError: there were fewer requests.
             RuntimeError: called in a running event loop, which blocks the requests: use
                 `async_until_waiting`.
+
+        Examples:
+            >>> from concurrent.futures import ThreadPoolExecutor
+            >>> with ThreadPoolExecutor() as threads:
+            ...     reserving = threads.submit(client.tube("mail").reserve, wait="5s")
+            ...     coterie.until_waiting()
+            ...     coterie.advance("5s")
+            >>> reserving.result()
+            []
         """
         if _running_loop() is not None:
             raise RuntimeError(
@@ -218,7 +261,17 @@ class VirtualCluster(Closing):
         self._run(self._until_waiting(count, within_s))
 
     async def async_until_waiting(self, count: int = 1, *, within_s: float = 10.0) -> None:
-        """Like `until_waiting`, for coroutines."""
+        """Like `until_waiting`, for coroutines.
+
+        Examples:
+            >>> import asyncio
+            >>> async with coterie.client() as client:
+            ...     reserving = asyncio.create_task(client.tube("mail").reserve(wait="5s"))
+            ...     await coterie.async_until_waiting()
+            ...     coterie.advance("5s")
+            ...     await reserving
+            []
+        """
         await asyncio.to_thread(self.until_waiting, count, within_s=within_s)
 
     @property
@@ -233,13 +286,27 @@ class VirtualCluster(Closing):
 
         Its requests immediately fail with `Timeout`. Its sessions are not renewed, so it loses its
         grants when time advances, and is notified before.
+
+        Examples:
+            >>> coterie.cut(client)
+            >>> coterie.advance("10s")
+            >>> session.state
+            'lost'
         """
         for way in self._ways_of(client):
             way.cut()
         self._all_cut = self._all_cut or client is None
 
     def heal(self, client: VirtualClient | VirtualSyncClient | None = None) -> None:
-        """End a cut. The client immediately renews the sessions that it has not lost."""
+        """End a cut. The client immediately renews the sessions that it has not lost.
+
+        Examples:
+            >>> coterie.cut(client)
+            >>> coterie.advance("8s")
+            >>> coterie.heal(client)
+            >>> session.state
+            'held'
+        """
         if client is None:
             self._all_cut = False
         self._change(ClientLink.heal, self._ways_of(client))
@@ -249,12 +316,26 @@ class VirtualCluster(Closing):
 
         It renews nothing and still considers its locks as held, while the cluster gives them to
         other clients when time advances. Use this to test fencing tokens.
+
+        Examples:
+            >>> coterie.pause(client)
+            >>> coterie.advance("1m")
+            >>> session.state  # expired, but the client has not noticed
+            'held'
         """
         for way in self._ways_of(client):
             way.pause()
 
     def resume(self, client: VirtualClient | VirtualSyncClient) -> None:
-        """Resume a paused client; it immediately detects what it has lost."""
+        """Resume a paused client; it immediately detects what it has lost.
+
+        Examples:
+            >>> coterie.pause(client)
+            >>> coterie.advance("1m")
+            >>> coterie.resume(client)
+            >>> session.state
+            'lost'
+        """
         ways = self._ways_of(client)
         self._change(ClientLink.resume, ways)
         self._have_look(renewer for way in ways for renewer in renewers_of(way.clock))
@@ -270,6 +351,14 @@ class VirtualCluster(Closing):
 
         Raises:
             ValueError: the code or the call is unknown.
+
+        Examples:
+            >>> coterie.fail_next("overloaded", on="/jobs")
+            >>> try:
+            ...     client.tube("mail").put("welcome")
+            ... except Definite as error:
+            ...     error.code
+            'overloaded'
         """
         self._run(self._plant(code, on, times))
 
@@ -279,11 +368,25 @@ class VirtualCluster(Closing):
 
         Raises:
             ValueError: no command's method and path contain `on`.
+
+        Examples:
+            >>> coterie.lose_next(on="/jobs")
+            >>> try:
+            ...     client.tube("mail").put("welcome")
+            ... except Indefinite:
+            ...     len(client.tube("mail").reserve())
+            1
         """
         self._run(self._plant(None, on, times))
 
     def clear_faults(self) -> None:
-        """Remove the failures that have not occurred."""
+        """Remove the failures that have not occurred.
+
+        Examples:
+            >>> coterie.fail_next("no_leader", times=100)
+            >>> coterie.clear_faults()
+            >>> put = client.tube("mail").put("welcome")
+        """
         self._run(self._clear())
 
     # Advancing the time.

@@ -68,6 +68,12 @@ class SyncClient(ClientMixin):
     Raises:
         ValueError: an endpoint is invalid, or there is none.
         OSError: the file of certificate authorities cannot be read (`ssl.SSLError`: it has none).
+
+    Examples:
+        >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
+        ...     with client.session() as session, session.lock("orders") as lock:
+        ...         print(lock.state)
+        held
     """
 
     _inner: Client
@@ -101,7 +107,13 @@ class SyncClient(ClientMixin):
         meta: Mapping[str, object] | None = None,
         timeout_ms: int | None = None,
     ) -> OpenedSession:
-        """Open a session without renewing it. It expires `ttl_ms` after its last renewal."""
+        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000, name="importer")
+            >>> opened.expires_in_ms
+            60000
+        """
         return self._portal.run(
             self._inner.open_session(ttl_ms=ttl_ms, name=name, meta=meta, timeout_ms=timeout_ms)
         )
@@ -113,13 +125,23 @@ class SyncClient(ClientMixin):
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
+
+        Examples:
+            >>> renewed = client.keepalive(session.id)
+            >>> renewed.expires_in_ms
+            10000
         """
         return self._portal.run(
             self._inner.keepalive(session, timeout_ms=timeout_ms, policy=policy)
         )
 
     def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately."""
+        """Close a session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.close_session(opened.session)
+        """
         self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
 
     def acquire(
@@ -136,6 +158,11 @@ class SyncClient(ClientMixin):
 
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.acquire(opened.session, "orders", wait_ms=5_000)
+            LockGrant(name='orders', token=..., mode='exclusive', session=...)
         """
         return self._portal.run(
             self._inner.acquire(
@@ -151,23 +178,57 @@ class SyncClient(ClientMixin):
     def release(
         self, session: str, name: str, token: int, *, timeout_ms: int | None = None
     ) -> None:
-        """Release a lock acquired by `acquire`."""
+        """Release a lock acquired by `acquire`.
+
+        Raises:
+            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.release(opened.session, "orders", grant.token)
+        """
         self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
 
     def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
-        """Return whether a fencing token belongs to a current grant of the lock."""
+        """Return whether a fencing token belongs to a current grant of the lock.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     client.check("orders", lock.token)
+            TokenCheck(valid=True, current_token=...)
+        """
         return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
 
     def lock(self, name: str, *, timeout_ms: int | None = None) -> LockState:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`."""
+        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+
+        Examples:
+            >>> client.lock("orders")
+            LockState(name='orders', holders=[], waiters=[])
+        """
         return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
 
     def cluster(self, *, timeout_ms: int | None = None) -> ClusterState:
-        """Return the state of the cluster, as the responding node sees it."""
+        """Return the state of the cluster, as the responding node sees it.
+
+        Examples:
+            >>> state = client.cluster()
+            >>> state.leader
+            'n1'
+        """
         return self._portal.run(self._inner.cluster(timeout_ms=timeout_ms))
 
     def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> Leadership:
-        """Transfer the leadership to a node, or to the most suitable one."""
+        """Transfer the leadership to a node, or to the most suitable one.
+
+        Raises:
+            NodeNotFound: the cluster has no such node.
+
+        Examples:
+            >>> client.transfer("n1")
+            Leadership(leader='n1', term=...)
+        """
         return self._portal.run(self._inner.transfer(to, timeout_ms=timeout_ms))
 
     def explain(
@@ -178,6 +239,11 @@ class SyncClient(ClientMixin):
         Args:
             session: id of the session.
             want: a path such as `/locks/orders`; by default, everything the session waits for.
+
+        Examples:
+            >>> with client.session(name="importer") as other, other.lock("orders"):
+            ...     client.explain(session.id, "/locks/orders")
+            {...'position': 1, ...'holders': [{'session': ...}], ...}
         """
         return self._portal.run(self._inner.explain(session, want, timeout_ms=timeout_ms))
 
@@ -200,6 +266,11 @@ class SyncClient(ClientMixin):
 
         Raises:
             BatchRefused: the batch is atomic, and a command was refused.
+
+        Examples:
+            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
+            >>> [result["status"] for result in client.batch(puts)]
+            [201, 201]
         """
         return self._portal.run(self._inner.batch(commands, atomic=atomic, timeout_ms=timeout_ms))
 
@@ -225,6 +296,13 @@ class SyncClient(ClientMixin):
 
         Raises:
             Refused: the request is invalid.
+
+        Examples:
+            >>> token = session.lock("orders").acquire()
+            >>> for event in client.watch("/locks/", after=0):
+            ...     print(event.what, event.path)
+            ...     break
+            granted /locks/orders
         """
         return self._portal.each(
             self._inner.watch(*paths, session=session, after=after, silent_ms=silent_ms)
@@ -239,6 +317,12 @@ class SyncClient(ClientMixin):
             request: the request, such as `Request("GET", path_of("locks", "orders"))`.
             timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
             policy: retry policy of this call, instead of the client's.
+
+        Examples:
+            >>> from coterie.client.core import Request
+            >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
+            >>> response.body["locks"]
+            []
         """
         return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
 
@@ -256,12 +340,18 @@ class SyncClient(ClientMixin):
 
         Args:
             ttl: the cluster ends the session this long after its last renewal.
-            name, meta: shown to those who look at the cluster.
+            name: name of the session; other clients see it.
+            meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
                 it holds. If it has expired, a new session is opened.
+
+        Examples:
+            >>> with client.session(ttl="30s", name="importer") as session:
+            ...     print(session.state)
+            held
         """
         return SyncSession(
             self._portal,
@@ -271,23 +361,52 @@ class SyncClient(ClientMixin):
         )
 
     def semaphore(self, name: str) -> SyncSemaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`."""
+        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
+
+        Examples:
+            >>> client.semaphore("gpus").set_limit(4)
+            {'name': 'gpus', 'limit': 4, ...}
+        """
         return SyncSemaphore(self._portal, self._inner.semaphore(name))
 
     def resource(self, name: str) -> SyncResource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`."""
+        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1")
+            >>> client.resource("printers").show()
+            {...'floor-1'...}
+        """
         return SyncResource(self._portal, self._inner.resource(name))
 
     def fifo(self, name: str) -> SyncFifo:
-        """Return a FIFO queue: `with client.fifo("checkout").turn() as turn`."""
+        """Return a FIFO queue.
+
+        Examples:
+            >>> checkout = client.fifo("checkout")
+            >>> settings = checkout.create()
+            >>> with checkout.turn(wait="5m") as turn:
+            ...     print(turn.state)
+            held
+        """
         return SyncFifo(self._portal, self._inner.fifo(name))
 
     def room(self, name: str) -> SyncRoom:
-        """Return a waiting room."""
+        """Return a waiting room.
+
+        Examples:
+            >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+            {...'window_size': 100, ...}
+        """
         return SyncRoom(self._portal, self._inner.room(name))
 
     def tube(self, name: str) -> SyncTube:
-        """Return a tube of jobs."""
+        """Return a tube of jobs.
+
+        Examples:
+            >>> client.tube("mail").put("welcome")
+            PutJob(job=..., tube='mail', state='ready')
+        """
         return SyncTube(self._portal, self._inner.tube(name))
 
     def worker(
@@ -313,6 +432,15 @@ class SyncClient(ClientMixin):
             max_failures: bury a job without a dead letter after this many failures; None: never.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
+
+        Examples:
+            >>> def send(job):
+            ...     print(job.body)
+            ...     worker.stop()
+            >>> put = client.tube("mail").put("welcome")
+            >>> worker = client.worker("mail", handle=send, concurrency=4)
+            >>> worker.run()
+            welcome
         """
         return SyncWorker(
             self._portal,
@@ -329,7 +457,12 @@ class SyncClient(ClientMixin):
         )
 
     def pool(self, name: str) -> SyncPool:
-        """Return a pool of tasks."""
+        """Return a pool of tasks.
+
+        Examples:
+            >>> client.pool("imports").put(["customers", "orders"])
+            {'pool': 'imports', 'added': 2, ...}
+        """
         return SyncPool(self._portal, self._inner.pool(name))
 
     def runner(
@@ -359,6 +492,16 @@ class SyncClient(ClientMixin):
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_error: called with a task and the exception it raised, or with None and an error of the
                 cluster.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> runner.run()
+            orders
         """
         return SyncRunner(
             self._portal,
@@ -390,8 +533,14 @@ class SyncClient(ClientMixin):
             group: name of the group.
             name: name of this candidate's session, shown to those who read the leader.
             ttl: if the leader dies, there is no leader for this time.
-            on_elected, on_deposed: called with the fencing token when this candidate becomes the leader,
-                and when its leadership ends, for any reason.
+            on_elected: called with the fencing token when this candidate becomes the leader.
+            on_deposed: called with the fencing token when its leadership ends, for any reason.
+
+        Examples:
+            >>> def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
         """
         return SyncElection(
             self._portal,
@@ -404,8 +553,10 @@ class SyncClient(ClientMixin):
 class SyncSession(SessionMixin):
     """A session. Use it as a context manager, or call `open` and `close`.
 
-    Attributes:
-        ttl_ms: the cluster ends the session this long after its last renewal.
+    Examples:
+        >>> with client.session(ttl="30s") as session:
+        ...     print(session.state, session.ttl_ms)
+        held 30000
     """
 
     _inner: Session
@@ -439,11 +590,16 @@ class SyncSession(SessionMixin):
 
         Raises:
             LockLost: the session is lost, with everything it held.
+
+        Examples:
+            >>> for row in range(1000):
+            ...     session.demand()  # sends no request
         """
         self._inner.demand()
 
     @property
     def ttl_ms(self) -> int:
+        """The cluster ends the session this long after its last renewal."""
         return self._inner.ttl_ms
 
     def lock(
@@ -465,6 +621,11 @@ class SyncSession(SessionMixin):
             priority: waiters with smaller numbers come first.
             note: what the lock is held for, such as "deploy 812"; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.lock("orders", wait="1m", note="deploy 812") as lock:
+            ...     print(lock.state)
+            held
         """
         return SyncLock(
             self._portal,
@@ -486,7 +647,14 @@ class SyncSession(SessionMixin):
         Args:
             names: locks to hold exclusively.
             shared: locks to share with other sessions.
-            wait, priority, on_state: as for `lock`.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+            ...     sorted(locks.tokens)
+            ['account/1', 'account/2', 'rates']
         """
         return SyncLocks(
             self._portal,
@@ -512,7 +680,16 @@ class SyncSession(SessionMixin):
         Args:
             name: name of the semaphore.
             units: number of units.
-            wait, priority, note, on_state: as for `lock`.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            note: what they are held for; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> with session.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
         """
         return SyncUnits(
             self._portal,
@@ -530,7 +707,12 @@ class SyncSession(SessionMixin):
             name: name of the barrier.
             size: number of sessions that have to be there.
             wait: maximum time to wait for the others.
-            on_state: as for `lock`.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.barrier("load-test", size=1):
+            ...     print("all are here")
+            all are here
         """
         return SyncBarrier(
             self._portal, self._inner.barrier(name, size, wait=wait, on_state=on_state)
@@ -549,7 +731,14 @@ class SyncSession(SessionMixin):
         Args:
             resource: name of the resource.
             ticket: name of the ticket; by default, the free one that was issued first.
-            wait, on_state: as for `lock`.
+            wait: maximum time to wait.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> with client.session() as other, other.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
         """
         return SyncClaim(
             self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
@@ -566,6 +755,11 @@ class SyncSession(SessionMixin):
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and keeps the claim.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> offer.state
+            'held'
         """
         return SyncOffer(
             self._portal,
@@ -573,25 +767,34 @@ class SyncSession(SessionMixin):
         )
 
     def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
-        """Return a candidate for the leadership of a group; `with` waits until it is elected."""
+        """Return a candidate for the leadership of a group; `with` waits until it is elected.
+
+        Examples:
+            >>> with session.candidate("scheduler") as leadership:
+            ...     print("leading", leadership.group)
+            leading scheduler
+        """
         return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
 
     def explain(self, want: str | None = None) -> dict[str, Any]:
-        """Explain why this session has to wait: who blocks it, since when, and what would help."""
+        """Explain why this session has to wait: who blocks it, since when, and what would help.
+
+        Examples:
+            >>> with client.session(name="importer") as other, other.lock("orders"):
+            ...     session.explain("/locks/orders")
+            {...'position': 1, ...'holders': [{'session': ...}], ...}
+        """
         return self._portal.run(self._inner.explain(want))
 
 
 class SyncHeld(Handle):
-    """Something that can be held.
-
-    Attributes:
-        name: name of the lock, semaphore, job, and so on.
-    """
+    """Something that can be held."""
 
     _inner: Held
 
     @property
     def name(self) -> str:
+        """Name of the lock, semaphore, job, and so on."""
         return self._inner.name
 
     @property
@@ -623,6 +826,11 @@ class SyncHeld(Handle):
 
         Raises:
             LockLost: it is not held, or may be held by another client.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     for row in range(1000):
+            ...         lock.demand()  # sends no request
         """
         self._inner.demand()
 
@@ -638,6 +846,12 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
         Raises:
             Refused: it was not free in time; the error has the holder.
             LockLost: it was lost before it could be used.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = lock.acquire(wait="5s")
+            >>> lock.state
+            'held'
         """
         return self._portal.run(self._inner.acquire(wait), undo=self._inner._release_token)
 
@@ -646,6 +860,13 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
 
         Raises:
             LockLost: it was not held any more.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = lock.acquire()
+            >>> lock.release()
+            >>> lock.state
+            'free'
         """
         self._portal.run(self._inner.release())
 
@@ -661,7 +882,13 @@ class SyncHeldBySession(SyncAcquirable):
     _inner: HeldBySession
 
     def check(self) -> bool:
-        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`."""
+        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     lock.check()
+            True
+        """
         return self._portal.run(self._inner.check())
 
 
@@ -670,13 +897,24 @@ class SyncLock(SyncHeldBySession):
 
     Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
     To share a lock between them, use one session for each.
+
+    Examples:
+        >>> with session.lock("prices", shared=True) as lock:
+        ...     print(lock.name, lock.state)
+        prices held
     """
 
     _inner: Lock
 
 
 class SyncLocks(SyncHeldBySession):
-    """Several locks, acquired in one step. `token` is the newest of their `tokens`."""
+    """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Examples:
+        >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+        ...     sorted(locks.tokens)
+        ['account/1', 'account/2', 'rates']
+    """
 
     _inner: Locks
 
@@ -691,7 +929,14 @@ class SyncLocks(SyncHeldBySession):
 
 
 class SyncUnits(SyncHeldBySession):
-    """Units of a semaphore. Each grant has its own fencing token."""
+    """Units of a semaphore. Each grant has its own fencing token.
+
+    Examples:
+        >>> settings = client.semaphore("gpus").set_limit(4)
+        >>> with session.semaphore("gpus", units=2) as gpus:
+        ...     gpus.units
+        2
+    """
 
     _inner: Units
 
@@ -705,6 +950,13 @@ class SyncUnits(SyncHeldBySession):
 
         Raises:
             LockLost: they were not held any more.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> with session.semaphore("gpus", units=3) as gpus:
+            ...     gpus.release(1)
+            ...     gpus.units
+            2
         """
         self._portal.run(self._inner.release(units))
 
@@ -713,6 +965,11 @@ class SyncBarrier(SyncHeldBySession):
     """A barrier: `with` enters when `size` sessions are there, and leaves.
 
     Use one session for each participant: to the cluster, the tasks of a session are one.
+
+    Examples:
+        >>> with session.barrier("load-test", size=1):
+        ...     print("all are here")
+        all are here
     """
 
     _inner: Barrier
@@ -722,6 +979,11 @@ class SyncBarrier(SyncHeldBySession):
 
         Raises:
             LockLost: the session ended, so that the others may have gone on without this one.
+
+        Examples:
+            >>> with session.barrier("load-test", size=1) as barrier:
+            ...     barrier.finish(wait="10m")
+            0
         """
         return self._portal.run(self._inner.finish(wait))
 
@@ -730,6 +992,12 @@ class SyncClaim(SyncHeldBySession):
     """A ticket issued by another session.
 
     The claim is lost when the issuer revokes the ticket, or ends. The next renewal reports this.
+
+    Examples:
+        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+        >>> with client.session() as other, other.claim("printers") as claim:
+        ...     print(claim.ticket, claim.data)
+        floor-1 10.0.0.7
     """
 
     _inner: Claim
@@ -768,59 +1036,96 @@ class SyncOffer(SyncHeld):
     If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
     `held` again when that session has ended.
 
-    Attributes:
-        resource: name of the resource.
-        ticket: name of the ticket.
+    Examples:
+        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+        >>> offer.state
+        'held'
     """
 
     _inner: Offer
 
     @property
     def resource(self) -> str:
+        """Name of the resource."""
         return self._inner.resource
 
     @property
     def ticket(self) -> str:
+        """Name of the ticket."""
         return self._inner.ticket
 
     def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it loses it immediately."""
+        """Revoke the ticket. A session that has claimed it loses it immediately.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1")
+            >>> offer.revoke()
+        """
         self._portal.run(self._inner.revoke())
 
 
 class SyncCandidacy(SyncLock):
     """A candidate for the leadership of a group; it is the leader once `acquire` returns.
 
-    Attributes:
-        group: name of the group.
+    Examples:
+        >>> with session.candidate("scheduler") as leadership:
+        ...     print("leading", leadership.group)
+        leading scheduler
     """
 
     _inner: Candidacy
 
     @property
     def group(self) -> str:
+        """Name of the group."""
         return self._inner.group
 
     def resign(self) -> None:
-        """End the leadership. The next candidate is elected."""
+        """End the leadership. The next candidate is elected.
+
+        Examples:
+            >>> leadership = session.candidate("scheduler")
+            >>> token = leadership.acquire()
+            >>> leadership.resign()
+        """
         self._portal.run(self._inner.resign())
 
 
 class SyncSemaphore(Handle):
-    """A semaphore: its limit, holders and waiters."""
+    """A semaphore: its limit, holders and waiters.
+
+    Examples:
+        >>> client.semaphore("gpus").set_limit(4)
+        {'name': 'gpus', 'limit': 4, ...}
+    """
 
     _inner: Semaphore
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def set_limit(self, limit: int) -> dict[str, Any]:
-        """Create the semaphore, or change its limit. Current holders keep their units."""
+        """Create the semaphore, or change its limit. Current holders keep their units.
+
+        Examples:
+            >>> client.semaphore("gpus").set_limit(4)
+            {'name': 'gpus', 'limit': 4, ...}
+        """
         return self._portal.run(self._inner.set_limit(limit))
 
     def show(self) -> dict[str, Any]:
-        """Return the limit, holders and waiters."""
+        """Return the limit, holders and waiters.
+
+        Raises:
+            SemaphoreNotFound: its limit was never set.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> client.semaphore("gpus").show()
+            {'name': 'gpus', 'limit': 4, ...'holders': [], ...}
+        """
         return self._portal.run(self._inner.show())
 
     def delete(self) -> None:
@@ -828,31 +1133,57 @@ class SyncSemaphore(Handle):
 
         Raises:
             SemaphoreInUse: it has holders or waiters.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> client.semaphore("gpus").delete()
         """
         self._portal.run(self._inner.delete())
 
 
 class SyncResource(Handle):
-    """A resource: its tickets, and the sessions that hold them."""
+    """A resource: its tickets, and the sessions that hold them.
+
+    Examples:
+        >>> offer = session.issue("printers", "floor-1")
+        >>> client.resource("printers").show()
+        {...'floor-1'...}
+    """
 
     _inner: Resource
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def show(self) -> dict[str, Any]:
-        """Return the tickets, their holders, and the waiters."""
+        """Return the tickets, their holders, and the waiters.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1")
+            >>> client.resource("printers").show()
+            {...'floor-1'...}
+        """
         return self._portal.run(self._inner.show())
 
 
 class SyncFifo(Handle):
-    """A FIFO queue."""
+    """A FIFO queue.
+
+    Examples:
+        >>> checkout = client.fifo("checkout")
+        >>> settings = checkout.create()
+        >>> with checkout.turn(wait="5m") as turn:
+        ...     print(turn.state)
+        held
+    """
 
     _inner: Fifo
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def create(
@@ -875,6 +1206,10 @@ class SyncFifo(Handle):
 
         Raises:
             FifoExists: it exists with other settings.
+
+        Examples:
+            >>> client.fifo("checkout").create(done_timeout="2m")
+            {...'done_timeout_ms': 120000, ...}
         """
         return self._portal.run(
             self._inner.create(
@@ -887,11 +1222,28 @@ class SyncFifo(Handle):
         )
 
     def show(self) -> dict[str, Any]:
-        """Return the settings and the first page of the queue."""
+        """Return the settings and the first page of the queue.
+
+        Raises:
+            FifoNotFound: the queue does not exist.
+
+        Examples:
+            >>> settings = client.fifo("checkout").create()
+            >>> client.fifo("checkout").show()
+            {'fifo': 'checkout', ...}
+        """
         return self._portal.run(self._inner.show())
 
     def delete(self, *, force: bool = False) -> None:
-        """Delete the queue. With `force`, delete it even if it has tickets."""
+        """Delete the queue. With `force`, delete it even if it has tickets.
+
+        Raises:
+            FifoInUse: it has tickets, and `force` is not set.
+
+        Examples:
+            >>> settings = client.fifo("checkout").create()
+            >>> client.fifo("checkout").delete(force=True)
+        """
         self._portal.run(self._inner.delete(force=force))
 
     def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> SyncTurn:
@@ -900,6 +1252,13 @@ class SyncFifo(Handle):
         Args:
             wait: maximum time to wait; by default, unlimited.
             on_state: called with "grace" and "lost" when the time of the turn ends.
+
+        Examples:
+            >>> checkout = client.fifo("checkout")
+            >>> settings = checkout.create()
+            >>> with checkout.turn(wait="5m") as turn:
+            ...     print(turn.state)
+            held
         """
         return SyncTurn(self._portal, self._inner.turn(wait=wait, on_state=on_state))
 
@@ -907,28 +1266,45 @@ class SyncFifo(Handle):
 class SyncTurn(SyncAcquirable):
     """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
 
-    Attributes:
-        ticket: id of the ticket; empty before the client joins the queue.
+    Examples:
+        >>> settings = client.fifo("checkout").create()
+        >>> with client.fifo("checkout").turn() as turn:
+        ...     turn.status()
+        {...'state': 'accepted', ...}
     """
 
     _inner: Turn
 
     @property
     def ticket(self) -> str:
+        """Id of the ticket; empty before the client joins the queue."""
         return self._inner.ticket
 
     def status(self) -> dict[str, Any]:
-        """Return `state`, `position`, `ahead` and `eta_ms` of the ticket."""
+        """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
+
+        Examples:
+            >>> settings = client.fifo("checkout").create()
+            >>> with client.fifo("checkout").turn() as turn:
+            ...     turn.status()
+            {...'state': 'accepted', ...}
+        """
         return self._portal.run(self._inner.status())
 
 
 class SyncRoom(Handle):
-    """A waiting room."""
+    """A waiting room.
+
+    Examples:
+        >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+        {...'window_size': 100, ...}
+    """
 
     _inner: Room
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def set(
@@ -940,6 +1316,10 @@ class SyncRoom(Handle):
             window_size: number of places admitted together.
             window_interval: time between two admissions.
             active_windows: number of windows for which a place stays active.
+
+        Examples:
+            >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+            {...'window_size': 100, ...}
         """
         return self._portal.run(
             self._inner.set(
@@ -950,38 +1330,76 @@ class SyncRoom(Handle):
         )
 
     def show(self) -> dict[str, Any]:
-        """Return the settings and counters."""
+        """Return the settings and counters.
+
+        Raises:
+            RoomNotFound: the room does not exist.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> room.show()
+            {'room': 'sale', ...}
+        """
         return self._portal.run(self._inner.show())
 
     def delete(self) -> None:
-        """Delete the room with all its places."""
+        """Delete the room with all its places.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> room.delete()
+        """
         self._portal.run(self._inner.delete())
 
     def join(self) -> SyncPlace:
-        """Take a place at the end of the queue."""
+        """Take a place at the end of the queue.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = room.join()
+            >>> place.standing
+            PlaceStatus(position=1, ...)
+        """
         return SyncPlace(self._portal, self._portal.run(self._inner.join()))
 
     def place(self, token: str) -> SyncPlace:
-        """Return the place that belongs to a pass."""
+        """Return the place that belongs to a pass.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = room.join()
+            >>> cookie = place.token
+            >>> room.place(cookie).status()
+            PlaceStatus(position=1, ...)
+        """
         return SyncPlace(self._portal, self._inner.place(token))
 
 
 class SyncPlace(Handle):
     """A place in a waiting room.
 
-    Attributes:
-        token: the signed pass; it is all that a client needs to use the place.
-        standing: the last known status; None if it was never read.
+    Examples:
+        >>> room = client.room("sale")
+        >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+        >>> place = room.join()
+        >>> place.standing
+        PlaceStatus(position=1, ...)
     """
 
     _inner: Place
 
     @property
     def token(self) -> str:
+        """The signed pass; it is all that a client needs to use the place."""
         return self._inner.token
 
     @property
     def standing(self) -> PlaceStatus | None:
+        """The last known status; None if it was never read."""
         return self._inner.standing
 
     def status(self) -> PlaceStatus:
@@ -989,6 +1407,14 @@ class SyncPlace(Handle):
 
         Raises:
             PassInvalid: the pass does not belong to this room.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = room.join()
+            >>> cookie = place.token
+            >>> room.place(cookie).status()
+            PlaceStatus(position=1, ...)
         """
         return self._portal.run(self._inner.status())
 
@@ -998,17 +1424,30 @@ class SyncPlace(Handle):
         Raises:
             NotYourTurn: the place was not active within `wait`.
             LockLost: the place has expired.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> place = room.join()
+            >>> place.until_active(wait="10m")
+            PlaceStatus(position=1, status='active', ahead=0, eta_ms=0)
         """
         return self._portal.run(self._inner.until_active(wait=wait))
 
 
 class SyncTube(TubeMixin):
-    """A tube of jobs."""
+    """A tube of jobs.
+
+    Examples:
+        >>> client.tube("mail").put("welcome")
+        PutJob(job=..., tube='mail', state='ready')
+    """
 
     _inner: Tube
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def put(
@@ -1036,6 +1475,10 @@ class SyncTube(TubeMixin):
 
         Raises:
             DuplicateKey: the tube has a job with this key.
+
+        Examples:
+            >>> client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
+            PutJob(job=..., tube='mail', state='delayed')
         """
         return self._portal.run(
             self._inner.put(
@@ -1054,23 +1497,49 @@ class SyncTube(TubeMixin):
 
         Returns:
             True if no worker will get the job; False if one has it, or had it.
+
+        Examples:
+            >>> put = client.tube("mail").put("reminder", delay="1h", key="order/7")
+            >>> client.tube("mail").cancel("order/7")
+            True
         """
         return self._portal.run(self._inner.cancel(job))
 
     def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
     ) -> list[SyncJob]:
-        """Reserve up to `limit` jobs. The list is empty if there was none within `wait`."""
+        """Reserve up to `limit` jobs. The list is empty if there was none within `wait`.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> for job in client.tube("mail").reserve(wait="10s"):
+            ...     with job:
+            ...         print(job.body, job.attempt)
+            welcome 1
+        """
         return self._reserve(
             SyncJob, lambda: self._inner.reserve(wait=wait, limit=limit, on_state=on_state)
         )
 
     def show(self) -> dict[str, Any]:
-        """Return the number of jobs in each state."""
+        """Return the number of jobs in each state.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> client.tube("mail").show()
+            {...'ready': 1, ...}
+        """
         return self._portal.run(self._inner.show())
 
     def pause(self, length: Length) -> None:
-        """Hand out no jobs for this time; 0 ends a pause."""
+        """Hand out no jobs for this time; 0 ends a pause.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> client.tube("mail").pause("10m")
+            >>> client.tube("mail").reserve()
+            []
+        """
         self._portal.run(self._inner.pause(length))
 
     def purge(self, state: str | None = None) -> int:
@@ -1080,30 +1549,38 @@ class SyncTube(TubeMixin):
 
         Args:
             state: delete only jobs that are "ready", "delayed", "reserved" or "buried".
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> client.tube("mail").purge("ready")
+            1
         """
         return self._portal.run(self._inner.purge(state))
 
     def kick(self, most: int = 1) -> int:
-        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many."""
+        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
+
+        Examples:
+            >>> put = client.tube("mail").put("reminder", delay="1h")
+            >>> client.tube("mail").kick(100)
+            1
+        """
         return self._portal.run(self._inner.kick(most))
 
 
 class SyncAttempt(SyncHeld):
-    """An attempt at a job or a task. `with` finishes it, or releases it with an error.
-
-    Attributes:
-        attempt: number of this attempt, starting at 1.
-        failures: number of earlier attempts that failed.
-    """
+    """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
 
     _inner: Attempt
 
     @property
     def attempt(self) -> int:
+        """Number of this attempt, starting at 1."""
         return self._inner.attempt
 
     @property
     def failures(self) -> int:
+        """Number of earlier attempts that failed."""
         return self._inner.failures
 
 
@@ -1112,39 +1589,44 @@ class SyncJob(JobMixin, SyncAttempt):
 
     `with` renews the reservation. At the end, the job is done, or released if there was an error.
 
-    Attributes:
-        id: number of the job.
-        tube: name of its tube.
-        body: payload of the job.
-        key: unique key within the tube, or None.
-        priority: jobs with smaller numbers come first.
-        dead_letter: where the job is moved after too many failed attempts, or None.
+    Examples:
+        >>> put = client.tube("mail").put("welcome")
+        >>> for job in client.tube("mail").reserve(wait="10s"):
+        ...     with job:
+        ...         print(job.body, job.attempt)
+        welcome 1
     """
 
     _inner: Job
 
     @property
     def id(self) -> int:
+        """Number of the job."""
         return self._inner.id
 
     @property
     def tube(self) -> str:
+        """Name of its tube."""
         return self._inner.tube
 
     @property
     def body(self) -> Any:
+        """Payload of the job."""
         return self._inner.body
 
     @property
     def key(self) -> str | None:
+        """Unique key within the tube, or None."""
         return self._inner.key
 
     @property
     def priority(self) -> int:
+        """Jobs with smaller numbers come first."""
         return self._inner.priority
 
     @property
     def dead_letter(self) -> DeadLetter | None:
+        """Where the job is moved after too many failed attempts, or None."""
         return self._inner.dead_letter
 
     def touch(self) -> None:
@@ -1152,11 +1634,25 @@ class SyncJob(JobMixin, SyncAttempt):
 
         Raises:
             LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.touch()
         """
         self._portal.run(self._inner.touch())
 
     def done(self) -> None:
-        """Delete the job, because it is done."""
+        """Delete the job, because it is done.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.done()
+        """
         self._portal.run(self._inner.done())
 
     def release(
@@ -1170,9 +1666,18 @@ class SyncJob(JobMixin, SyncAttempt):
         """Release the job for another attempt.
 
         Args:
-            delay, at: when the job is ready again, as for `Tube.put`.
+            delay: time until the job is ready again.
+            at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.release(delay="5m", error=TimeoutError("mail server"))
         """
         self._portal.run(self._inner.release(delay=delay, priority=priority, error=error, at=at))
 
@@ -1182,6 +1687,14 @@ class SyncJob(JobMixin, SyncAttempt):
         Args:
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
+
+        Raises:
+            LockLost: the job is not reserved any more.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.bury(error=ValueError("invalid address"))
         """
         self._portal.run(self._inner.bury(priority=priority, error=error))
 
@@ -1199,7 +1712,17 @@ class SyncAttemptService(SyncService):
 
 
 class SyncWorker(SyncAttemptService):
-    """Reserves jobs, and calls a handler with each."""
+    """Reserves jobs, and calls a handler with each.
+
+    Examples:
+        >>> def send(job):
+        ...     print(job.body)
+        ...     worker.stop()
+        >>> put = client.tube("mail").put("welcome")
+        >>> worker = client.worker("mail", handle=send, concurrency=4)
+        >>> worker.run()
+        welcome
+    """
 
     _inner: Worker
 
@@ -1213,17 +1736,32 @@ class SyncWorker(SyncAttemptService):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> def send(job):
+            ...     print(job.body)
+            ...     worker.stop()
+            >>> put = client.tube("mail").put("welcome")
+            >>> worker = client.worker("mail", handle=send, concurrency=4)
+            >>> worker.run()
+            welcome
         """
         self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
 
 
 class SyncPool(Handle):
-    """A pool of tasks."""
+    """A pool of tasks.
+
+    Examples:
+        >>> client.pool("imports").put(["customers", "orders"])
+        {'pool': 'imports', 'added': 2, ...}
+    """
 
     _inner: Pool
 
     @property
     def name(self) -> str:
+        """Its name."""
         return self._inner.name
 
     def put(
@@ -1242,42 +1780,112 @@ class SyncPool(Handle):
             replace: remove all other tasks.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
+
+        Examples:
+            >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
+            >>> client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
+            {'pool': 'reports', 'added': 1, ...}
         """
         return self._portal.run(
             self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back)
         )
 
     def show(self) -> dict[str, Any]:
-        """Return the pool, its workers and the first page of its tasks."""
+        """Return the pool, its workers and the first page of its tasks.
+
+        Raises:
+            PoolNotFound: the pool does not exist.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").show()
+            {...'task_count': 1, ...}
+        """
         return self._portal.run(self._inner.show())
 
     def task(self, task: str) -> dict[str, Any]:
-        """Return one task."""
+        """Return one task.
+
+        Raises:
+            NotFound: the pool or the task does not exist.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").task("sales")
+            {...'id': 'sales', ...}
+        """
         return self._portal.run(self._inner.task(task))
 
     def run(self, task: str) -> dict[str, Any]:
-        """Run a scheduled task now. Its schedule does not change."""
+        """Run a scheduled task now. Its schedule does not change.
+
+        Raises:
+            NotFound: the pool or the task does not exist.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").run("sales")
+            {...'started'...}
+        """
         return self._portal.run(self._inner.run(task))
 
     def pause(self, task: str) -> None:
-        """Pause a schedule."""
+        """Pause a schedule.
+
+        Raises:
+            TaskNotScheduled: the task has no schedule.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").pause("sales")
+        """
         self._portal.run(self._inner.pause(task))
 
     def resume(self, task: str) -> None:
-        """Resume a paused schedule."""
+        """Resume a paused schedule.
+
+        Raises:
+            TaskNotScheduled: the task has no schedule.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").pause("sales")
+            >>> client.pool("reports").resume("sales")
+        """
         self._portal.run(self._inner.resume(task))
 
     def remove(self, task: str) -> None:
-        """Remove a task."""
+        """Remove a task.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").remove("sales")
+        """
         self._portal.run(self._inner.remove(task))
 
     def delete(self) -> None:
-        """Delete the pool with its tasks."""
+        """Delete the pool with its tasks.
+
+        Examples:
+            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> client.pool("reports").delete()
+        """
         self._portal.run(self._inner.delete())
 
 
 class SyncRunner(RunnerMixin, SyncAttemptService):
-    """Gets its share of a pool's tasks, and calls a function with each."""
+    """Gets its share of a pool's tasks, and calls a function with each.
+
+    Examples:
+        >>> counts = client.pool("imports").put(["orders"])
+        >>> runner = client.runner("imports", concurrency=4)
+        >>> @runner.task
+        ... def load(task):
+        ...     print(task.id)
+        ...     runner.stop()
+        >>> runner.run()
+        orders
+    """
 
     _inner: Runner
 
@@ -1291,17 +1899,40 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> runner.run()
+            orders
         """
         self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
 
 
 class SyncElection(SyncService):
-    """The election of a group: read the leader, or become a candidate."""
+    """The election of a group: read the leader, or become a candidate.
+
+    Examples:
+        >>> def lead(leadership):
+        ...     print("leading", leadership.group)
+        >>> client.election("scheduler", name="web-1").run(lead)
+        leading scheduler
+    """
 
     _inner: Election
 
     def leader(self) -> Leader | None:
-        """Return the current leader."""
+        """Return the current leader.
+
+        Examples:
+            >>> with client.session(name="web-1") as web, web.candidate("scheduler"):
+            ...     client.election("scheduler").leader()
+            Leader(session=..., token=..., name='web-1')
+        """
         return self._portal.run(self._inner.leader())
 
     def run(
@@ -1321,6 +1952,12 @@ class SyncElection(SyncService):
 
         Raises:
             Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
         """
         self._serve(
             self._inner.run(
@@ -1329,3 +1966,84 @@ class SyncElection(SyncService):
             signals,
             grace,
         )
+
+
+class SyncTask(SyncAttempt):
+    """An attempt at a task.
+
+    Examples:
+        >>> counts = client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
+        >>> runner = client.runner("imports")
+        >>> @runner.task
+        ... def load(task):
+        ...     print(task.id, task.data, task.attempt)
+        ...     runner.stop()
+        >>> runner.run()
+        orders s3://in/7 1
+    """
+
+    _inner: Task
+
+    @property
+    def id(self) -> str:
+        """Id of the task."""
+        return self._inner.id
+
+    @property
+    def pool(self) -> str:
+        """Name of its pool."""
+        return self._inner.pool
+
+    @property
+    def session(self) -> SyncSession:
+        """The session that holds the task."""
+        return SyncSession(self._portal, self._inner.session)
+
+    @property
+    def data(self) -> Any:
+        """Data of the task."""
+        return self._inner.data
+
+    @property
+    def slot_ms(self) -> int | None:
+        """Scheduled time in ms since 1970, or None if the task has no schedule."""
+        return self._inner.slot_ms
+
+    def done(self) -> None:
+        """Finish the task.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... def load(task):
+            ...     runner.stop()
+            ...     task.done()
+            ...     print(task.state)
+            >>> runner.run()
+            free
+        """
+        self._portal.run(self._inner.done())
+
+    def release(
+        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
+    ) -> None:
+        """Release the task for another attempt, by any runner.
+
+        Args:
+            delay: time until the next attempt.
+            error: the error if the attempt has failed. It is counted and shown.
+            final: with an error: no further attempt, until the task is run manually or put again.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... def load(task):
+            ...     runner.stop()
+            ...     task.release(delay="10m")
+            >>> runner.run()
+            >>> client.pool("imports").task("orders")
+            {...'id': 'orders', ...}
+        """
+        self._portal.run(self._inner.release(delay=delay, error=error, final=final))

@@ -56,7 +56,13 @@ class ClientMixin(Closing):
         self._portal = Portal(inner.close)
 
     def close(self) -> None:
-        """Close all sessions made by `session`, all connections, and the background thread."""
+        """Close all sessions made by `session`, all connections, and the background thread.
+
+        Examples:
+            >>> client.close()
+            >>> session.state
+            'free'
+        """
         self._portal.close()
 
 
@@ -76,7 +82,13 @@ class SessionMixin(Handle):
             _raise_loss(loss, error)
 
     def open(self) -> Self:
-        """Open the session, and renew it until it is closed or the current thread ends."""
+        """Open the session, and renew it until it is closed or the current thread ends.
+
+        Examples:
+            >>> session = client.session(ttl="30s").open()
+            >>> session.state
+            'held'
+        """
         return self._open(None)
 
     def _open(self, statement: Statement | None) -> Self:
@@ -88,7 +100,13 @@ class SessionMixin(Handle):
         return self
 
     def close(self) -> None:
-        """Close the session. The cluster releases everything it holds immediately."""
+        """Close the session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> session.close()
+            >>> session.state
+            'free'
+        """
         # If another thread has closed the client, that has closed the session as well.
         if not self._portal.is_closed:
             self._portal.run(self._inner.close())
@@ -157,7 +175,14 @@ class JobMixin(Handle):
                 raise
 
     def keep(self, owner: threading.Thread | None = None) -> None:
-        """Renew the reservation until the job ends, or its owner does."""
+        """Renew the reservation until the job ends, or its owner does.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.keep()
+            >>> job.done()
+        """
         self._keep(owner, None)
 
     def _keep(self, owner: threading.Thread | None, statement: Statement | None) -> None:
@@ -199,6 +224,12 @@ class ServiceMixin(Handle):
         Args:
             grace: after this time, `demand()` raises in the functions in progress, and their work is
                 released.
+
+        Examples:
+            >>> def lead(leadership):
+            ...     election.stop(grace="10s")
+            >>> election = client.election("scheduler")
+            >>> election.run(lead)
         """
         self._portal.soon(partial(self._inner.stop, grace=grace))
 
@@ -224,10 +255,22 @@ class RunnerMixin(Handle):
     @overload
     def task(self, do: str, /) -> Callable[[F], F]: ...
     def task(self, do: F | str, /) -> F | Callable[[F], F]:
-        """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one."""
-        if isinstance(do, str):
-            return self._inner.task(do)
-        return self._inner.task(_checked(do))
+        """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one.
+
+        Examples:
+            >>> runner = client.runner("reports")
+            >>> @runner.task("weekly")
+            ... def weekly(task):
+            ...     print("report for", task.slot_ms)
+        """
+        from coterie.client.sync.client import SyncTask  # noqa: PLC0415 - it imports this module
+
+        def register(function: F) -> F:
+            add = self._inner.task(do) if isinstance(do, str) else self._inner.task
+            add(in_thread(SyncTask, self._portal, function))
+            return function
+
+        return register if isinstance(do, str) else register(do)
 
 
 def in_thread(
@@ -241,19 +284,14 @@ def in_thread(
     Raises:
         TypeError: the function is a coroutine function.
     """
-    _checked(function)
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(f"{function!r} is a coroutine function; use the asyncio Client for it")
 
     @wraps(function)
     def call(inner: Any) -> object:
         return function(kind(portal, inner))
 
     return call
-
-
-def _checked(function: F) -> F:
-    if inspect.iscoroutinefunction(function):
-        raise TypeError(f"{function!r} is a coroutine function; use the asyncio Client for it")
-    return function
 
 
 def _raise_loss(loss: LockLost, error: BaseException | None) -> None:
