@@ -75,7 +75,7 @@ def encode(now_ms: int, wall_ms: int, groups: Sequence[EncodedGroup] = ()) -> by
             else:
                 parts += (bytes([head]), cbor.encode(seq), cbor.encode(body))
             if has_key:
-                parts += map(cbor.encode, (key, request.fingerprint, request.applied))
+                parts.append(cbor.encode((key, request.fingerprint, request.applied))[1:])
             else:
                 parts.append(b"\xf6\xf6")
         parts.append(cbor.encode(group.heard))

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import io
 import math
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn, TypeVar
 
@@ -26,7 +27,6 @@ DEPTH_MAX = 16
 """Limit of nested containers; messages between nodes use at most five levels."""
 
 _STRUCT_KIND = type(msgspec.Struct)
-_DECODERS_KEPT_MAX = 8
 _KEPT_BYTES_MAX = 64 * 1024
 
 # All tags that cbor2 decodes itself; the others are passed to the tag hook.
@@ -82,15 +82,17 @@ def decode(data: bytes | memoryview, *, max_bytes: int, max_depth: int = DEPTH_M
     if len(data) > max_bytes:
         raise WireError(f"{len(data)} bytes; the limit is {max_bytes}")
     stream = io.BytesIO(data)
+    unused = _decoders[max_depth]
     try:
-        decoder = _borrow(max_depth)
+        decoder = unused.pop() if unused else _new_decoder(max_depth)
         decoder.fp = stream
         value = decoder.decode()
     except Exception as error:  # noqa: BLE001 - bytes of strangers: whatever it is, say no
         raise WireError(f"invalid CBOR: {_reason(error)}") from None
     if stream.tell() != len(data):
         raise WireError(f"{len(data) - stream.tell()} bytes after the first CBOR item")
-    _give_back(decoder, max_depth, len(data))
+    if len(data) <= _KEPT_BYTES_MAX:
+        unused.append(decoder)
     return value
 
 
@@ -136,7 +138,8 @@ def convert(value: object, kind: type[T]) -> T:
 def _decode_row(items: Sequence[bytes], max_bytes: int, max_depth: int) -> list[Any]:
     """Decode consecutive items; each must end exactly at its end."""
     stream = io.BytesIO(b"".join(items))
-    decoder = _borrow(max_depth)
+    unused = _decoders[max_depth]
+    decoder = unused.pop() if unused else _new_decoder(max_depth)
     decoder.fp = stream
     decode_next, tell = decoder.decode, stream.tell
     values: list[Any] = []
@@ -146,7 +149,8 @@ def _decode_row(items: Sequence[bytes], max_bytes: int, max_depth: int) -> list[
         end += len(item)
         if tell() != end or len(item) > max_bytes:
             raise WireError("an item is too long or incomplete")
-    _give_back(decoder, max_depth, end)
+    if end <= _KEPT_BYTES_MAX:
+        unused.append(decoder)
     return values
 
 
@@ -155,25 +159,6 @@ def _value_or_error(item: bytes, max_bytes: int, max_depth: int) -> Any:
         return decode(item, max_bytes=max_bytes, max_depth=max_depth)
     except WireError as error:
         return error
-
-
-def _borrow(max_depth: int) -> cbor2.CBORDecoder:
-    """Return an unused decoder, because creating one takes as long as decoding a small item.
-
-    A decoder in use is not in the list, so it is never shared between threads. After an error, it
-    is not returned to the list, because it may have buffered data.
-    """
-    kept = _decoders.get(max_depth)
-    if kept is None:
-        kept = _decoders[max_depth] = []
-    return kept.pop() if kept else _new_decoder(max_depth)
-
-
-def _give_back(decoder: cbor2.CBORDecoder, max_depth: int, size: int) -> None:
-    kept = _decoders[max_depth]
-    # A decoder keeps the data that it read last, so decoders of large items are not kept.
-    if len(kept) < _DECODERS_KEPT_MAX and size <= _KEPT_BYTES_MAX:
-        kept.append(decoder)
 
 
 def _new_decoder(max_depth: int) -> cbor2.CBORDecoder:
@@ -218,4 +203,9 @@ def _reason(error: Exception) -> str:
 
 
 _REFUSED_TAGS: dict[int, Callable[..., NoReturn]] = dict.fromkeys(_BUILT_IN_TAGS, _refuse_tag)
-_decoders: dict[int, list[cbor2.CBORDecoder]] = {}
+_decoders: defaultdict[int, list[cbor2.CBORDecoder]] = defaultdict(list)
+"""Unused decoders by their maximum depth, because creating one takes as long as decoding a small item.
+
+A decoder in use is not in the list, so it is never shared between threads. It keeps the data that it read
+last, so it is not returned to the list after an error or a large item.
+"""

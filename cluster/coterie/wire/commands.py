@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache, reduce
-from operator import attrgetter, or_
+from operator import or_
 from typing import Any, cast
 
 import msgspec
@@ -153,8 +153,7 @@ class Codec:
             if self._sizes:
                 self._refuse_newer(values)
             row = cbor.convert((values,), _Row)
-            for command in row.commands:
-                _check_texts(command)
+            _check_texts(row.commands)
             return list(row.commands)
         except WireError:
             # An invalid command makes the whole row fail: decode each separately.
@@ -175,7 +174,7 @@ class Codec:
         if self._sizes:
             self._refuse_newer([value])
         command = cbor.convert(value, kind)
-        _check_texts(command)
+        _check_texts((command,))
         return command
 
     def _refuse_newer(self, values: Iterable[object]) -> None:
@@ -202,15 +201,16 @@ def decode(data: bytes | memoryview) -> Command:
     return at(levels.LEVEL).decode(data)
 
 
-def _check_texts(command: Command) -> None:
-    for get in _TEXTS[type(command)]:
-        name = get(command)
-        # Nearly all names are plain ASCII, and their type already limits the length.
-        if name is not None and not (name.isascii() and name.isprintable()):
-            _check_text(name)
-    if type(command) in _HAS_TEXTS_INSIDE:
-        for name in command.texts_inside():
-            _check_text(name)
+def _check_texts(commands: Iterable[Command]) -> None:
+    for command in commands:
+        for field in command.texts:
+            name = getattr(command, field)
+            # Nearly all names are plain ASCII, and their type already limits the length.
+            if name is not None and not (name.isascii() and name.isprintable()):
+                _check_text(name)
+        if type(command) in _HAS_TEXTS_INSIDE:
+            for name in command.texts_inside():
+                _check_text(name)
 
 
 def is_name(text: str) -> bool:
@@ -243,9 +243,6 @@ def _head_of(kind: type[Command], size: int) -> bytes:
 _BATCH = _number(Batch)
 
 
-_TEXTS: dict[type[Command], tuple[Callable[[Command], str | None], ...]] = {
-    kind: tuple(attrgetter(field) for field in kind.texts) for kind in COMMANDS
-}
 _HAS_TEXTS_INSIDE = frozenset(
     kind for kind in COMMANDS if kind.texts_inside is not Command.texts_inside
 )

@@ -419,7 +419,7 @@ def _encode_forward(message: Forward) -> bytes:
         parts.append(_REQUEST_HEAD(fields, request.seq, b"\x5a", len(body)))
         parts.append(body)
         if is_long:
-            parts += map(cbor.encode, msgspec.structs.astuple(request)[2:])
+            parts.append(cbor.encode(msgspec.structs.astuple(request)[2:])[1:])
         else:
             parts.append(b"\xf6\xf6")
     parts.append(cbor.encode(message.heard))
