@@ -38,7 +38,7 @@ from coterie.node.memory import available_bytes, used_bytes
 from coterie.node.secrets import Secrets
 from coterie.node.settings import NodeSettings
 from coterie.replication.disk import DiskFailed, DiskLocked, OsDisk
-from coterie.replication.engine import EngineSettings, check_library
+from coterie.replication.engine import EngineSettings, check_library, use_clock
 from coterie.replication.guard import EngineFault
 from coterie.replication.identity import Identity, IdentityMismatch
 from coterie.replication.journal import JournalCorrupt
@@ -74,6 +74,7 @@ def serve(config: Config) -> int:
         the exit code of the process; 0 after SIGTERM or SIGINT.
     """
     _allow_many_files()
+    use_clock(monotonic)  # The clock of the library runs Python code at each of its many calls.
     logs.configure(log_format=config.log_format, level=config.log_level)
     for warning in config.warnings:
         log.warning(warning)

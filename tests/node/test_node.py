@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from coterie import errors
-from coterie.api.base import KeyReused, Queued, SessionExpired, SessionNotFound
+from coterie.api.base import Command, KeyReused, Queued, SessionExpired, SessionNotFound
 from coterie.api.jobs import PutJob
 from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased
@@ -99,6 +99,64 @@ def test_nothing_waits_for_the_next_regular_tick(make: Make, asked: str) -> None
         nodes.until(lambda write=write, read=read: write.is_over and read.is_over)  # type: ignore[misc]
         assert nodes.steps - began <= 6
     assert leader.settings.round_every == 0.02
+
+
+def write_without_pauses(nodes: Nodes, command: Command, count: int) -> None:
+    """Submit each command to the leader at the time of the previous response."""
+    for _ in range(count):
+        ask = nodes.submit("a", command)
+        nodes.round("a")
+        nodes.answer(ask)
+
+
+def notified_since(nodes: Nodes, mark: int) -> list[str]:
+    """Return the receivers of commit notifications."""
+    sent = nodes.sent[mark:]
+    return [p.target for p in sent if isinstance(p.message, Append) and not p.message.beat]
+
+
+def test_entries_in_close_succession_replace_commit_notifications(make: Make) -> None:
+    """Followers still learn of the last commit within milliseconds, and of a later one immediately."""
+    nodes = make()
+    leader = nodes.elect("a")
+    renew = KeepAlive(nodes.session("a"))
+    write_without_pauses(nodes, renew, 10)
+    mark = len(nodes.sent)
+    write_without_pauses(nodes, renew, 10)
+    assert notified_since(nodes, mark) == []
+    assert leader.round() < 0.003
+    nodes.run(0.006)
+    assert nodes["b"].applied_index == nodes["c"].applied_index == leader.applied_index
+    mark = len(nodes.sent)
+    write_without_pauses(nodes, renew, 1)
+    assert notified_since(nodes, mark) == ["b", "c"]
+
+
+def test_a_follower_whose_client_waits_is_always_notified_immediately(make: Make) -> None:
+    """The other follower learns of the commit later."""
+    nodes = make()
+    nodes.elect("a")
+    holder, waiter = nodes.session("a"), nodes.session("b")
+    nodes.answer(nodes.submit("a", AcquireLock(holder, "orders")))
+    waiting = nodes.submit("b", AcquireLock(waiter, "orders", wait_ms=5_000))
+    write_without_pauses(nodes, KeepAlive(holder), 20)
+    mark = len(nodes.sent)
+    write_without_pauses(nodes, CloseSession(holder), 1)
+    assert notified_since(nodes, mark) == ["b"]
+    nodes.step()
+    assert waiting.is_over
+
+
+def test_idle_nodes_need_no_rounds_between_heartbeats(make: Make) -> None:
+    """Their timers would use more CPU time than the heartbeats."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.run(0.5)
+    longest = dict.fromkeys("abc", 0.0)
+    for _ in range(250):
+        nodes.step()
+        longest = {name: max(pause, nodes[name].round()) for name, pause in longest.items()}
+    assert longest == pytest.approx({"a": 0.1, "b": 0.2, "c": 0.2})
 
 
 def test_an_election_takes_a_few_message_times_once_it_is_asked_for(make: Make) -> None:
@@ -1133,11 +1191,11 @@ def test_cluster_time_is_told_to_followers(make: Make) -> None:
 
 
 def test_a_round_says_when_the_next_one_is_due(make: Make) -> None:
-    """Immediately if requests are queued, at the next deadline, and at least every 20 ms."""
+    """Immediately if requests are queued, at the next deadline, and for the next heartbeat."""
     nodes = make()
     leader = nodes.elect("a")
     nodes.run(0.1)
-    assert 0 < leader.round() <= leader.settings.round_every
+    assert 0 < leader.round() <= leader.settings.engine.heartbeat + 1e-9
     nodes.session("a", ttl_ms=1_000)
     nodes.run(0.988)
     nodes.steps += 1

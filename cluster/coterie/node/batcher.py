@@ -68,13 +68,14 @@ class Batcher:
         self._noted: tuple[Origin, int, int] | None = None
 
     def __len__(self) -> int:
-        return sum(len(queue.requests) for queue in self._queues)
+        return len(self._urgent.requests) + len(self._ordinary.requests) + len(self._large.requests)
 
     def add(self, origin: Origin, ack: int, request: ForwardedRequest, heard: int = 0) -> bool:
         """Queue one request. Return False if the queue is full; the request certainly does not
         happen.
         """
-        size, body = _size(request), request.body
+        body = request.body
+        size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
         if request.work > _WORK_LARGE:
             queue = self._large
         elif body[1:2] in _URGENT or body[1:3] in _URGENT or request.internal:
@@ -142,8 +143,3 @@ class Batcher:
     def _forget_acks(self) -> None:
         self._acks.clear()
         self._noted = None
-
-
-def _size(request: ForwardedRequest) -> int:
-    key = request.key
-    return len(request.body) + _OVERHEAD_BYTES + (0 if key is None else len(key))

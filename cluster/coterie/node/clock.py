@@ -36,18 +36,15 @@ class ClusterClock:
     """Cluster time as known to one node. The argument `now` is monotonic time in seconds."""
 
     def __init__(self) -> None:
-        self._base_ms: int | None = None
+        self.leads = False
+        self._base_ms = 0
         self._base_at = 0.0
         self._seen_ms = 0
         self._seen_at = 0.0
 
-    @property
-    def leads(self) -> bool:
-        return self._base_ms is not None
-
     def lead(self, now: float, applied_ms: int) -> None:
         """Start advancing cluster time from the time of the last applied entry."""
-        self._base_ms, self._base_at = applied_ms, now
+        self.leads, self._base_ms, self._base_at = True, applied_ms, now
 
     def exclude(self, seconds: float) -> None:
         """Exclude a time in which the leader was stopped, because no session could be renewed."""
@@ -55,11 +52,11 @@ class ClusterClock:
 
     def follow(self) -> None:
         """Stop advancing cluster time."""
-        self._base_ms = None
+        self.leads = False
 
     def now_ms(self, now: float) -> int:
         """Return cluster time on the leader."""
-        assert self._base_ms is not None
+        assert self.leads
         return self._base_ms + int((now - self._base_at) * 1000)
 
     def see(self, now: float, cluster_ms: int) -> None:
@@ -71,7 +68,7 @@ class ClusterClock:
 
     def guess_ms(self, now: float) -> int:
         """Return the estimated cluster time; only for remaining times in reads."""
-        if self._base_ms is not None:
+        if self.leads:
             return self.now_ms(now)
         return self._seen_ms + min(int((now - self._seen_at) * 1000), _GUESS_MS_MAX)
 
@@ -92,6 +89,8 @@ class WallClock:
         # By peer: its wall clock minus this node's monotonic clock, in ms. It does not depend on
         # this node's wall clock.
         self._seen: dict[str, deque[int]] = {}
+        # In the same terms: the range in which this node's wall clock is close to those of all peers.
+        self._agreed_from = self._agreed_to = 0
 
     def follow(self, peers: int) -> None:
         """Set the number of other nodes."""
@@ -101,6 +100,11 @@ class WallClock:
         """Store the wall clock reported by a peer; 0 means that its version does not report it."""
         if peer_ms:
             self._seen.setdefault(peer, deque(maxlen=_LOOKS)).append(peer_ms - self._steady_ms())
+            clocks = list(map(max, self._seen.values()))
+            self._agreed_from, self._agreed_to = (
+                max(clocks) - SKEW_MS_MAX,
+                min(clocks) + SKEW_MS_MAX,
+            )
 
     def forget(self, peer: str) -> None:
         """Remove the wall clock of a disconnected peer."""
@@ -120,6 +124,8 @@ class WallClock:
         if 2 * len(known) <= self._peers:
             return ours_ms
         steady_ms = self._steady_ms()
+        if self._agreed_from <= ours_ms - steady_ms <= self._agreed_to:
+            return ours_ms
         skews = [max(seen) + steady_ms - ours_ms for seen in known]
         skews = sorted([*skews, *[0] * (self._peers + 1 - len(skews))])
         median = min(skews[self._peers // 2], skews[(self._peers + 1) // 2], key=abs)

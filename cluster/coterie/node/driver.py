@@ -34,9 +34,14 @@ if TYPE_CHECKING:
 _HANDOVER_S_MAX = 1.0
 _RETRY_S = 0.02
 
-# If syncs take longer than this on average, they run in a thread. For a faster disk, switching
-# threads would take longer than the sync.
-_SLOW_DISK_S = 0.000_5
+# If syncs take longer than this on average, they run in a thread. Switching threads takes about 0.3 ms,
+# so a node with few requests, which has nothing else to do meanwhile, has a higher limit.
+_SLOW_DISK_S = 0.005
+_SLOW_DISK_IF_BUSY_S = 0.000_5
+_BUSY_REQUESTS = 8
+
+# Timers of uvloop count whole milliseconds, and may fire this much too early.
+_TIMER_ERROR_S = 0.001
 
 
 class Driver:
@@ -70,7 +75,7 @@ class Driver:
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0
+        self._timer_at = self._round_at = 0.0
         self._round_is_due = False
         self._disk_s = 0.0
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
@@ -196,7 +201,16 @@ class Driver:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self.wake()
+        if self._round_at > self._timer_at + _TIMER_ERROR_S:
+            self._set_timer()
+        else:
+            self.wake()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = self._round_at
+        self._timer = self._loop.call_at(self._round_at + _TIMER_ERROR_S, self._on_timer)
 
     def _round(self) -> None:
         if self._syncing is not None:
@@ -206,18 +220,27 @@ class Driver:
         self._round_is_due = False
         if self._is_stopped:
             return
+        self.transport.flushes_itself = False
         try:
-            if not self.node.begin_round():
-                self._end_round()
-            elif self._disk_s > _SLOW_DISK_S:
-                # Meanwhile, the event loop accepts requests for the next entry.
-                self._syncing = self._loop.run_in_executor(self._thread, self.node.wait_for_disk)
-                self._syncing.add_done_callback(self._on_synced)
+            if self.node.begin_round():
+                self._sync()
             else:
-                self._learn_disk(self.node.wait_for_disk())
                 self._end_round()
         except BaseException as error:  # noqa: BLE001  (whatever it is, this node is done)
             self._fail(error)
+        self.transport.flushes_itself = True
+
+    def _sync(self) -> None:
+        # These frames, such as forwarded requests, do not depend on the disk: the engine keeps the others.
+        self.transport.flush()
+        is_busy = self.node.in_progress >= _BUSY_REQUESTS
+        if self._disk_s > (_SLOW_DISK_IF_BUSY_S if is_busy else _SLOW_DISK_S):
+            # Meanwhile, the event loop accepts requests for the next entry.
+            self._syncing = self._loop.run_in_executor(self._thread, self.node.wait_for_disk)
+            self._syncing.add_done_callback(self._on_synced)
+        else:
+            self._learn_disk(self.node.wait_for_disk())
+            self._end_round()
 
     def _learn_disk(self, seconds: float) -> None:
         """Update the average; a single slow sync among fast ones has little effect."""
@@ -245,14 +268,10 @@ class Driver:
         if delay <= 0:
             self.wake()
             return
-        due = self._loop.time() + delay
-        if self._timer is not None:
-            # A timer that fires too early causes an idle round, which costs less than a new timer
-            # for each round.
-            if self._timer_at <= due:
-                return
-            self._timer.cancel()
-        self._timer, self._timer_at = self._loop.call_later(delay, self._on_timer), due
+        self._round_at = self._loop.time() + delay
+        # A timer that fires too early is set again, which costs less than a new timer for each round.
+        if self._timer is None or self._round_at < self._timer_at - _TIMER_ERROR_S:
+            self._set_timer()
 
     def _fail(self, error: BaseException) -> None:
         self._is_stopped = True

@@ -81,8 +81,6 @@ _DIVERGED = (
     "the node"
 )
 
-logger = logging.getLogger(__name__)
-
 
 def _ignore(reply: RequestAnswered | RequestFailed) -> None:
     """Ignore the reply to an internal command."""
@@ -299,11 +297,11 @@ class Node:
                 is_patient=patient,
             )
         )
+        if not self._fresh and (self.engine.can_take_entry or not self.engine.is_leader):
+            self._wake()
+        # Otherwise it is sent with the earlier ones, or in the round that completes the entry in progress.
         self._fresh.append(seq)
         self.counters.commands_taken += 1
-        if self.engine.can_take_entry or not self.engine.is_leader:
-            self._wake()
-        # Otherwise it is sent in the round that completes the entry in progress.
         return seq
 
     def issue(self, command: Command, on_reply: OnReply = _ignore) -> None:
@@ -604,17 +602,29 @@ class Node:
             self._send_fresh(now)
         if self._reads.has_new and not self._diverged:
             self._start_reads(now)
-        if self.engine.tick_wanted or now >= self._tick_at or self._has_payload(now):
-            self._tick_at = now + self.settings.round_every
-            self.engine.tick(self._send_ahead)
+        engine = self.engine
+        if engine.tick_wanted or now >= self._tick_at:
+            engine.tick(self._send_ahead)
+            self._tick_at = self._clock() + engine.next_tick_in(self.settings.round_every)
             self._follow_leadership(now)
+        elif self._has_payload(now):
+            engine.propose()
+            self._tick_at = now + self.settings.round_every
+        elif engine.commit_index > engine.applied_index and self.in_progress:
+            engine.apply_committed()
+        self._follow_state()
+        return engine.begin_flush(self._send_frame, self._push)
+
+    def _follow_state(self) -> None:
+        """Complete the reads that have waited for the local state, and call the listeners."""
         if self._reads.has_confirmed and not self._diverged:
             self._reads.serve(self.engine.applied_index)
         if self.machine.index != self._told_index:
             self._told_index = self.machine.index
+            # The new state may cause more work, such as a snapshot, so this node is not idle yet.
+            self._tick_at = min(self._tick_at, self._round_at + self.settings.round_every)
             for listener in list(self._listeners):
                 listener()
-        return self.engine.begin_flush(self._send_frame, self._push)
 
     def wait_for_disk(self) -> float:
         """Write the new data to disk and sync it; return the duration in seconds."""
@@ -629,7 +639,13 @@ class Node:
         """Run the part of a round after the disk sync: send the messages that depend on it; see
         `round`.
         """
-        self.engine.end_flush(self._send_frame)
+        engine = self.engine
+        engine.end_flush(self._send_frame)
+        if engine.commit_index > engine.applied_index and not engine.tick_wanted:
+            # A follower without requests of its own responds to the leader first.
+            self._push()
+            engine.apply_committed()
+            self._follow_state()
         now = self._clock()
         if now >= self._status_at:
             self._tell_peers(now)
@@ -665,8 +681,11 @@ class Node:
         node, boot = self._origin
         for answer in answers:
             request_node, request_boot, seq = answer.request
-            if request_node == node and request_boot == boot:
-                self._on_outcome(seq, answer.outcome, index)
+            if request_node == node:
+                if request_boot == boot:
+                    self._on_outcome(seq, answer.outcome, index)
+            elif self._cluster_clock.leads:
+                self.engine.notices.hurry(request_node)
 
     def skip(self, index: int) -> None:
         """Apply the first entry of a new leader, which is empty."""
@@ -835,8 +854,7 @@ class Node:
         if leader != self.settings.node and self._is_leader_busy():
             return
         fresh, self._fresh = self._fresh, []
-        waiting = [found for seq in fresh if (found := pending.get(seq)) is not None]
-        self._hand_over(waiting, now)
+        self._hand_over(pending.get_each(fresh), now)
 
     def _send_unresolved(self, now: float) -> None:
         self._fresh.clear()
@@ -1370,13 +1388,14 @@ class Node:
         engine = self.engine
         if engine.tick_wanted or self._inbox:
             return 0.0
-        delay = max(self._tick_at - now, 0.0)
+        delay = max(min(self._tick_at, self._status_at) - now, 0.0)
         if self._cluster_clock.leads and engine.can_take_entry:
             if self._batcher or self._fresh:
                 return 0.0
             deadline_ms = self.machine.next_deadline_ms()
             if deadline_ms is not None:
                 until = (deadline_ms - self._cluster_clock.now_ms(now)) / 1000
+                until = min(until, self._sealed_at + self.settings.time_every - now)
                 delay = min(delay, max(until, 0.001))
             slot_ms = self.machine.next_wall_ms()
             if slot_ms is not None:

@@ -113,6 +113,10 @@ class Pending:
     def get(self, seq: int) -> PendingRequest | None:
         return self._waiting.get(seq)
 
+    def get_each(self, seqs: list[int]) -> list[PendingRequest]:
+        """Return those of the requests that are still in progress."""
+        return list(filter(None, map(self._waiting.get, seqs)))
+
     def settle(self, seq: int) -> PendingRequest | None:
         """Remove and return a request; return None if it is unknown."""
         waiting = self._waiting.pop(seq, None)

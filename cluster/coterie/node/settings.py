@@ -24,7 +24,7 @@ class NodeSettings:
         fronts: address of every enabled front, by name.
         forward_bytes_max: total size of requests that another leader has received and not answered.
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
-        round_every: maximum time between two rounds.
+        round_every: maximum time between two rounds, unless the node only waits for a heartbeat.
         sweep_every: interval between two checks of the requests in progress.
         resend_after: a request without an outcome is sent again after this time, with the same id.
         no_leader_after: time that a request waits for a leader.

@@ -72,6 +72,8 @@ class EngineSettings:
 class EngineBase(syncobj.SyncObj):
     """The part of a Raft member that does not depend on the others."""
 
+    _SyncObj__raftState: int
+
     def __init__(
         self,
         *,
@@ -141,6 +143,11 @@ class EngineBase(syncobj.SyncObj):
 
     # ---- public state
 
+    term: int = library.attribute("_SyncObj__raftCurrentTerm")
+    voted_for: str | None = library.attribute("_SyncObj__votedForNodeId")
+    commit_index: int = library.attribute("_SyncObj__raftCommitIndex")
+    applied_index: int = library.attribute("_SyncObj__raftLastApplied")
+
     @property
     def role(self) -> str:
         """Return follower, candidate or leader."""
@@ -148,16 +155,7 @@ class EngineBase(syncobj.SyncObj):
 
     @property
     def is_leader(self) -> bool:
-        return bool(self._SyncObj__raftState == LEADER)
-
-    @property
-    def term(self) -> int:
-        return int(self._SyncObj__raftCurrentTerm)
-
-    @property
-    def voted_for(self) -> str | None:
-        vote: str | None = self._SyncObj__votedForNodeId
-        return vote
+        return self._SyncObj__raftState == LEADER
 
     @property
     def leader(self) -> str | None:
@@ -166,20 +164,12 @@ class EngineBase(syncobj.SyncObj):
         return None if leader is None else str(leader.id)
 
     @property
-    def commit_index(self) -> int:
-        return int(self._SyncObj__raftCommitIndex)
-
-    @property
-    def applied_index(self) -> int:
-        return int(self._SyncObj__raftLastApplied)
-
-    @property
     def first_index(self) -> int:
-        return int(self.journal[0][1])
+        return self.journal[0][1]
 
     @property
     def last_index(self) -> int:
-        return int(self.journal[-1][1])
+        return self.journal[-1][1]
 
     @property
     def members(self) -> Members | None:
@@ -226,10 +216,9 @@ class EngineBase(syncobj.SyncObj):
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`; None if the log does not contain it."""
-        position = index - self.first_index
-        if position < 0 or position >= len(self.journal):
-            return None
-        return int(self.journal[position][2])
+        journal = self.journal
+        position = index - journal[0][1]
+        return journal[position][2] if 0 <= position < len(journal) else None
 
     def entry(self, index: int) -> tuple[int, bytes] | None:
         """Return (term, command) of the entry at `index`; None if the log does not contain it."""
@@ -366,9 +355,7 @@ class EngineBase(syncobj.SyncObj):
     def _outbox(self) -> Any:
         return self._SyncObj__transport
 
-    @staticmethod
-    def _now() -> float:
-        return library.now()
+    _now = staticmethod(library.now)
 
     def _post(self, peer: str, message: RaftMessage) -> None:
         """Send a message after the next disk sync. Appends do not depend on it: see `_send_append`."""

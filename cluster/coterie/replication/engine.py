@@ -6,7 +6,8 @@ order. It does not access the clock, the disk or the network itself, and does no
 commands.
 
 An event loop runs the rounds: `receive` for every message, `tick` once, `flush` once (first to
-disk, then to the network). Any exception must stop the process, because the memory may then contain
+disk, then to the network). Between ticks, `propose` and `apply_committed` do the most frequent work at
+a lower cost. Any exception must stop the process, because the memory may then contain
 data that is not on disk.
 
 Source: Ongaro & Ousterhout (2014); Ongaro's thesis (2014). Guards G1 to G13 are explained in
@@ -16,7 +17,8 @@ Source: Ongaro & Ousterhout (2014); Ongaro's thesis (2014). Guards G1 to G13 are
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from operator import itemgetter
 from typing import Any
 
 from pysyncobj.config import FAIL_REASON
@@ -28,6 +30,7 @@ from coterie.replication.guard import EngineFault, normalise
 from coterie.replication.journal import Journal
 from coterie.replication.library import LEADER, Peer, check_library, use_clock
 from coterie.replication.membership import refuse_change
+from coterie.replication.notices import CommitNotices
 from coterie.replication.snapshots import Dumper, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.frames import (
@@ -84,7 +87,9 @@ class Engine(Elections):
     ) -> None:
         self._encoded: tuple[Append, bytes] | None = None
         self._appends_sent = 0
-        self._is_notice = False
+        self.notices = CommitNotices()
+        # The receivers of the commit notification that is being sent.
+        self._notified: Collection[str] = ()
         self._answer_is_wanted = True
         self._answer_claim: int | None = None
         self._ahead: Callable[[], None] | None = None
@@ -144,19 +149,48 @@ class Engine(Elections):
         self._consider_compaction()
         commit_index, appends_sent = self.commit_index, self._appends_sent
         self._onTick(0.0)
+        self._ahead = None
         if self._held_deadline is not None:
             self._SyncObj__raftElectionDeadline = self._held_deadline
         if self.is_leader:
             if self.commit_index > commit_index and self._appends_sent == appends_sent:
-                # G10, commit notification: otherwise followers would apply the entry one heartbeat
-                # later.
-                self._is_notice = True
+                self.notices.committed(now)
+            # G10, commit notification: otherwise followers would apply the entry one heartbeat later.
+            self._notified = self.notices.take_due(now, self._peers)
+            if self._notified:
                 self._SyncObj__sendAppendEntries()
-                self._is_notice = False
+                self._notified = ()
             for read in self._reads.take_ready(self.applied_index, self._voters):
                 read.on_ready(read.index)
             self._step_handover(now)
         if self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied:
+            self.tick_wanted = True
+
+    def next_tick_in(self, interval: float) -> float:
+        """Return the seconds from this tick to the next one, unless a message needs it earlier.
+
+        Args:
+            interval: the usual time. A member that only waits for a heartbeat may pause for longer.
+        """
+        if self.is_leader:
+            wait = min(self._SyncObj__newAppendEntriesTime, self.notices.due_at) - self._now()
+            is_idle = self._handover is None and self.commit_index == self.last_index
+        else:
+            # A new election deadline is always further away than this.
+            wait = self.settings.election_min / 2
+            is_idle = (
+                self.leader is not None and self._now() + wait < self._SyncObj__raftElectionDeadline
+            )
+        return float(wait if is_idle and not self._serializer.busy else min(wait, interval))
+
+    def propose(self) -> None:
+        """Run only the part of a tick that appends the next payload."""
+        self._checkCommandsToApply()
+
+    def apply_committed(self) -> None:
+        """Run only the part of a tick that applies entries."""
+        self._SyncObj__applyLogEntries()
+        if self.commit_index > self.applied_index:
             self.tick_wanted = True
 
     def flush(
@@ -182,7 +216,7 @@ class Engine(Elections):
         """Send new entries to followers before this leader has stored them; the message does not
         claim that it has. This is not allowed if term or vote changed in this round.
         """
-        if self.is_leader and not self.journal.hard_state_changed:
+        if self._out and self.is_leader and not self.journal.hard_state_changed:
             out, self._out = self._out, []
             for peer, is_append, frame in out:
                 if is_append:
@@ -263,14 +297,17 @@ class Engine(Elections):
             self._let_out(peer)
             pipeline.is_held = True
             entries = []
+        is_notice = self._notified and not entries
+        if is_notice and peer.id not in self._notified:
+            return
         append = Append(
             term=message["term"],
             # A notification is not a heartbeat, and needs no response.
-            beat=0 if self._is_notice and not entries else self._reads.beat,
+            beat=0 if is_notice else self._reads.beat,
             commit_index=message["commit_index"],
             prev_index=message["prevLogIdx"],
             prev_term=message["prevLogTerm"],
-            entries=tuple((index, term, command) for command, index, term in entries),
+            entries=tuple(map(_AS_IN_APPEND, entries)),
         )
         # Followers at the same position get the same bytes, so encode them only once.
         known = self._encoded
@@ -315,8 +352,6 @@ class Engine(Elections):
             if command[:1] == MEMBERS and self.term_at(index) == term:
                 self._note_members(index, command)
                 self._follow_members()
-        if self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied:
-            self.tick_wanted = True
 
     def _on_append_answer(self, peer: Peer, answer: AppendResponse) -> None:
         # G6: ignore a response from another term, or for an entry after the end of this log.
@@ -361,8 +396,9 @@ class Engine(Elections):
         """Number the heartbeat (G12), and count the peers excluded by `_let_out` as connected
         again.
         """
-        if not self._is_notice:
+        if not self._notified:
             self._reads.beat += 1
+            self.notices.sent_to_all()
         self._appends_sent += 1
         super()._SyncObj__sendAppendEntries()
         for peer in self._left_out:
@@ -454,6 +490,7 @@ class Engine(Elections):
 
         self._applyCommand(REGULAR + payload, on_outcome)
         super()._checkCommandsToApply()
+        self.notices.appended(self._now())
         self._SyncObj__sendAppendEntries()
         if not self._voters:
             # In a cluster of one node, the flush of this round commits the entry.
@@ -501,6 +538,9 @@ class Engine(Elections):
         else:
             raise EngineFault(f"entry {index} has the unknown kind {kind!r}")
 
+
+_AS_IN_APPEND = itemgetter(1, 2, 0)
+"""Converts an entry of the journal to (index, term, command)."""
 
 _OUTCOMES = {
     FAIL_REASON.SUCCESS: ProposalResult.OK,

@@ -15,6 +15,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Protocol
 
+import msgspec
+
 from coterie.wire.frames import Append, SnapshotHead
 
 
@@ -33,8 +35,7 @@ class LogView(Protocol):
         ...
 
 
-@dataclass(slots=True, frozen=True)
-class NormalisedAppend:
+class NormalisedAppend(msgspec.Struct, frozen=True):
     """An append that the library can process without removing matching entries.
 
     Attributes:

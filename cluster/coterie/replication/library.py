@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import inspect
 from collections.abc import Callable
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Self
 
@@ -93,13 +94,18 @@ def check_library() -> None:
 
 
 def use_clock(clock: Callable[[], float]) -> None:
-    """Replace the library's monotonic clock (one per process). Used by the simulator."""
+    """Replace the library's monotonic clock (one per process)."""
     syncobj.monotonicTime = clock
 
 
 def now() -> float:
     """Return monotonic seconds from the library's clock."""
     return float(syncobj.monotonicTime())
+
+
+def attribute(name: str) -> Any:
+    """Return a read-only property for an attribute of the library. Reading it runs no Python code."""
+    return property(attrgetter(name))
 
 
 class Peer(int, StockNode):

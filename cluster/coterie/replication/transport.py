@@ -164,6 +164,9 @@ class Transport:
         frame_bytes_max: maximum length of a payload, the same on all nodes.
         buffer_bytes_max: limit of unsent bytes for one peer.
         pace: see `TransportTimeouts`.
+
+    Attributes:
+        flushes_itself: set it to False while the caller of `send` will also call `flush`.
     """
 
     def __init__(
@@ -207,6 +210,7 @@ class Transport:
         self._redial_now: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         self._unflushed: list[_Outbound] = []
         self._flush_is_due = False
+        self.flushes_itself = True
         self._is_closed = False
         self.follow(peers)
 
@@ -313,7 +317,7 @@ class Transport:
             return False
         if not wire.outbox:
             self._unflushed.append(wire)
-            if not self._flush_is_due:
+            if self.flushes_itself and not self._flush_is_due:
                 self._flush_is_due = True
                 asyncio.get_running_loop().call_soon(self._flush_later)
         wire.put(frame)
