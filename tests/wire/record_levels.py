@@ -144,7 +144,8 @@ def _limits(level: int) -> Iterator[str]:
 
 def _modules(package: ModuleType) -> Iterator[ModuleType]:
     for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        yield importlib.import_module(found.name)
+        if found.name != "coterie.api.channel":  # Its limits are those of a connection.
+            yield importlib.import_module(found.name)
 
 
 if __name__ == "__main__":
