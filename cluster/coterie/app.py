@@ -30,6 +30,7 @@ from coterie.gateway.access import FrontGuard
 from coterie.gateway.passes import derived_key
 from coterie.gateway.principals import Principals, rights_of
 from coterie.gateway.server import Gateway, GatewaySettings
+from coterie.node import storage
 from coterie.node.certificates import EXPIRES_SOON_S, Certificates, left_words, load_all
 from coterie.node.clock import SKEW_MS_MAX, WallClock, monotonic, wall_ms
 from coterie.node.config import Address, Config, ConfigError
@@ -150,6 +151,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         on_fatal=_die,
         rng=random.Random(secrets.randbits(64)),
         memory=lambda size: used_bytes(size) / memory_max,
+        storage=lambda engine: storage.measure(engine, config.data),
         ssl_server=None if peers is None else peers.server,
         ssl_client=None if peers is None else peers.client,
     )

@@ -26,6 +26,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "applied": 1,
         "digest": digest,
         "ready": True,
+        "why_not_ready": None,
         "level": LEVEL,
         "nodes": [
             {
@@ -44,6 +45,9 @@ async def test_show_the_cluster(api: Api) -> None:
                 "member": "voter",
                 "address": "127.0.0.1:7201",
                 "replaces": None,
+                "memory": None,
+                "storage": None,
+                "backup_at_ms": None,
             }
         ],
     }

@@ -378,6 +378,8 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
     seen = (await any_api.get("/v1/tubes/b")).body
     assert seen == {
         "tube": "b",
+        "dead": 0,
+        "oldest_ready_ms": 0,
         "ready": 1,
         "delayed": 1,
         "reserved": 0,

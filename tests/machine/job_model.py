@@ -282,6 +282,8 @@ class JobModel(Naive):
             paused_for_ms=0 if tube.resumes_ms is None else tube.paused_for_ms,
             resumes_in_ms=0 if tube.resumes_ms is None else tube.resumes_ms - self.time_ms,
             oldest_wait_ms=self.time_ms - queue[0].since_ms if queue else None,
+            dead=sum(job.tube == name and job.came_from is not None for job in self.jobs),
+            oldest_ready_ms=max((self.time_ms - job.put_ms for job in ready), default=None),
         )
 
     def job_info(self, job: ModelJob, entry: int) -> JobView:

@@ -36,6 +36,10 @@ DATA = Path(__file__).parents[1] / "data"
 
 NOT_REPLICATED = {
     "EVENTS_KEPT_MAX",
+    "EXPLAINED_MAX",
+    "GRANTS_KEPT_MAX",
+    "_SCANNED_MAX",
+    "_SESSIONS_PER_START_MAX",
     "RECORDS_PER_ROW_MAX",
     "SHOWN_MAX",
     "WAIT_MS_MAX",

@@ -24,7 +24,17 @@ from coterie.api.base import (
     Verb,
 )
 from coterie.api.fields import Count, LengthMs, Ms, Name, Token, WaitMs, length_of
-from coterie.api.operations import AFTER, LIMIT, PREFIX, Body, Nothing, Query, read, write
+from coterie.api.operations import (
+    AFTER,
+    LIMIT,
+    PREFIX,
+    Body,
+    Nothing,
+    Query,
+    parse_switch,
+    read,
+    write,
+)
 from coterie.durations import roughly
 
 TurnToken = Annotated[Count, Meta(description="only if this is still the token of the turn")]
@@ -436,15 +446,9 @@ class Take(Body, frozen=True):
     done_timeout: DoneTimeout | None = None
 
 
-def _parse_force(text: str) -> bool:
-    if text in ("true", "false"):
-        return text == "true"
-    raise ValueError(f'"{text[:40]}" is unknown; use true or false')
-
-
 FORCE: Final = Query(
     "force",
-    _parse_force,
+    parse_switch,
     False,
     {"type": "boolean", "default": False},
     "true: also if it has tickets",

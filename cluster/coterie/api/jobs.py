@@ -639,6 +639,8 @@ class TubeView(msgspec.Struct, frozen=True):
 
     `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
     `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
+    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: age of the oldest
+    ready job, among those of the eight most urgent priorities.
     """
 
     tube: str
@@ -654,6 +656,8 @@ class TubeView(msgspec.Struct, frozen=True):
     paused_for_ms: Ms = 0
     resumes_in_ms: Ms = 0
     oldest_wait_ms: Ms | None = None
+    dead: int = 0
+    oldest_ready_ms: Ms | None = None
 
     @property
     def paused(self) -> bool:

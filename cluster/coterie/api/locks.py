@@ -5,8 +5,9 @@ Commands have the numbers 5, 6, 30 and 31, outcomes 7, 9, 10 and 30 to 32.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -25,11 +26,15 @@ from coterie.api.base import (
 from coterie.api.fields import Ms, Name, Note, Priority, SessionId, Token, Wait, WaitMs
 from coterie.api.operations import (
     AFTER,
+    ENTRIES,
     LIMIT,
     PREFIX,
+    SEARCH,
     Body,
     CheckToken,
+    Query,
     TokenChecked,
+    parse_switch,
     read,
     write,
 )
@@ -263,7 +268,10 @@ class LockHolder(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One request in the queue. It is withdrawn after `expires_in_ms`."""
+    """One request in the queue. It is withdrawn after `expires_in_ms`.
+
+    `advice`, with `explain=true`: what must happen before it is granted.
+    """
 
     session: str
     mode: Mode
@@ -272,13 +280,14 @@ class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
     waited_ms: Ms
     expires_in_ms: Ms
     note: str | None = None
+    advice: str | None = None
 
 
 class LockView(msgspec.Struct, frozen=True, omit_defaults=True):
     """One lock: its holders in order of grant, its waiters in order of the queue.
 
     `mode` is null if the lock is free.
-    `more_holders`: number of holders after the first 10,000, which are not listed.
+    `more_holders`: number of holders after the first 10,000 or `entries`, which are not listed.
     """
 
     name: str
@@ -291,11 +300,92 @@ class LockView(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class LockPage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Locks with holders or waiters, by name; pass `next` as `after` to get the next page."""
+    """Locks with holders or waiters; pass `next` as `after` to get the next page."""
 
     locks: list[LockView]
     next: str | None = None
 
+
+GrantEnd: TypeAlias = Literal["released", "upgraded", "expired", "closed"]
+
+
+class GrantPeriod(msgspec.Struct, frozen=True):
+    """A session held a lock. Times are milliseconds since 1970, by the clock of the leader.
+
+    `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was
+    `closed`; null while it is held. `session_name` needs the right to read sessions.
+    """
+
+    name: str
+    token: Token
+    mode: Mode
+    session: str
+    session_name: str | None
+    note: str | None
+    granted_at_ms: Ms
+    ended_at_ms: Ms | None
+    end: GrantEnd | None
+
+
+class HistoryCoverage(msgspec.Struct, frozen=True):
+    """The node has all grants of at least `held_for_ms` that ended after `since_ms` (since 1970)."""
+
+    held_for_ms: Ms
+    since_ms: Ms
+
+
+class LockHistory(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Grants that this node still has, newest first; pass `next` as `after` to get the next page."""
+
+    grants: list[GrantPeriod]
+    complete: list[HistoryCoverage]
+    next: str | None = None
+
+
+def _parse_order(text: str) -> str:
+    if text in ("name", "queue"):
+        return text
+    raise ValueError(f'"{text[:40]}" is unknown; use name or queue')
+
+
+def _parse_token(text: str) -> int:
+    if _TOKEN.fullmatch(text):
+        return int(text)
+    raise ValueError(f'"{text[:40]}" is not a valid position; use `next` of the previous page')
+
+
+def _parse_position(text: str) -> str:
+    """Check a name, which may follow the length of its queue: `3:orders`."""
+    AFTER.parse(re.sub("^[0-9]{1,5}:", "", text))
+    return text
+
+
+EXPLAINED_MAX: Final = 50
+_TOKEN: Final = re.compile("[0-9]{1,19}")
+_TIME: Final = {"type": "string", "examples": ["2026-03-01T03:12:00Z"]}
+ORDER: Final = Query(
+    "order",
+    _parse_order,
+    "name",
+    {"type": "string", "enum": ["name", "queue"], "default": "name"},
+    "by name, or longest queue first",
+)
+EXPLAIN: Final = Query(
+    "explain",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    f"add `advice` to the first {EXPLAINED_MAX} waiters, if you may read sessions",
+)
+_POSITION: Final = AFTER._replace(
+    parse=_parse_position, schema={**AFTER.schema, "maxLength": limits.NAME_BYTES_MAX + 6}
+)
+_HISTORY: Final = (
+    Query("since", str, None, _TIME, "only grants that were held at this time or later"),
+    Query("until", str, None, _TIME, "only grants that were held at this time or earlier"),
+    AFTER._replace(parse=_parse_token, schema={"type": "string", "pattern": f"^{_TOKEN.pattern}$"}),
+    LIMIT,
+)
 
 OPERATIONS = (
     write(
@@ -333,12 +423,25 @@ OPERATIONS = (
     read(
         "GET /v1/locks/{name}",
         LockView,
+        query=(ENTRIES, EXPLAIN),
         summary="Show the holders of a lock and its waiters, in order.",
     ),
     read(
         "GET /v1/locks",
         LockPage,
-        query=(PREFIX, AFTER, LIMIT),
-        summary="List the locks that have holders or waiters, by name.",
+        query=(PREFIX, SEARCH, ORDER, ENTRIES, EXPLAIN, _POSITION, LIMIT),
+        summary="List the locks that have holders or waiters.",
+    ),
+    read(
+        "GET /v1/locks/{name}/history",
+        LockHistory,
+        query=_HISTORY,
+        summary="List the current and earlier holders of a lock, newest first.",
+    ),
+    read(
+        "GET /v1/lock-history",
+        LockHistory,
+        query=(PREFIX, *_HISTORY),
+        summary="List the ended grants of all locks, newest first.",
     ),
 )

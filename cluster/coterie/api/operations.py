@@ -212,6 +212,13 @@ def _parse_consistency(text: str) -> bool:
     raise ValueError(f'"{text[:40]}" is unknown; use linearizable or stale')
 
 
+def parse_switch(text: str) -> bool:
+    """Return the value of `true` or `false`."""
+    if text in ("true", "false"):
+        return text == "true"
+    raise ValueError(f'"{text[:40]}" is unknown; use true or false')
+
+
 def parse_text(text: str) -> str:
     """Return a text that may be a part of a name.
 
@@ -251,6 +258,21 @@ CONSISTENCY: Final = Query(
     "linearizable: reflects every acknowledged write; stale: the state of this node",
 )
 PREFIX: Final = Query("prefix", parse_text, "", _TEXT_SCHEMA, "only names with this prefix")
+SEARCH: Final = Query(
+    "search",
+    lambda text: parse_text(text).lower(),
+    "",
+    _TEXT_SCHEMA,
+    "only results with this text in their name, or in the id, name or meta of a session; ignores case. "
+    "A page can be empty and still have `next`",
+)
+ENTRIES: Final = Query(
+    "entries",
+    _parse_limit,
+    None,
+    {"type": "integer", "minimum": 1, "maximum": PAGE_MAX},
+    "maximum number of grants, and of queue entries, in each result",
+)
 AFTER: Final = Query(
     "after", parse_text, None, _TEXT_SCHEMA, "start after this entry: `next` of the previous page"
 )

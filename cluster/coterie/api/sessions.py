@@ -13,7 +13,7 @@ from msgspec import Meta
 from coterie.api import limits
 from coterie.api.base import OBJECT_MEMORY_MAX, SESSION_GONE, Command, Outcome, QueueFull
 from coterie.api.fields import Duration, LengthMs, Ms, Name, SessionId, Token
-from coterie.api.operations import AFTER, LIMIT, Body, read, write
+from coterie.api.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
 
 KEEPALIVES_MAX = 2_000
 """Sessions in one request to renew several."""
@@ -181,7 +181,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     """One session: what it holds in order of grant, and what it waits for in order of arrival.
 
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
-    `GET /v1/sessions/{session}`.
+    `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
     """
 
     session: str
@@ -194,6 +194,8 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     waits: list[SessionWait]
     holds_revision: HoldsRevision
     next: str | None = None
+    more_holds: int = 0
+    more_waits: int = 0
 
 
 class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -202,6 +204,14 @@ class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):
     sessions: list[SessionView]
     next: str | None = None
 
+
+IDS = Query(
+    "ids",
+    lambda text: text.split(","),
+    (),
+    {"type": "string"},
+    "only these sessions, separated by commas",
+)
 
 OPERATIONS = (
     write("POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody),
@@ -212,13 +222,13 @@ OPERATIONS = (
         "GET /v1/sessions/{session}",
         SessionView,
         *SESSION_GONE,
-        query=(AFTER,),
+        query=(ENTRIES, AFTER),
         summary="Show a session: its name, its TTL, everything it holds and waits for.",
     ),
     read(
         "GET /v1/sessions",
         SessionPage,
-        query=(AFTER, LIMIT),
+        query=(IDS, SEARCH, ENTRIES, AFTER, LIMIT),
         summary="List the live sessions, in order of opening.",
     ),
 )

@@ -595,6 +595,19 @@ class ScheduleView(msgspec.Struct, frozen=True):
     paused: bool
 
 
+class LastRun(NamedTuple):
+    """The last attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
+
+    `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
+    `worker`: the name or id of the session.
+    """
+
+    result: str
+    worker: str
+    ended_at_ms: Ms
+    duration_ms: Ms
+
+
 class TaskView(msgspec.Struct, frozen=True):
     """One task with its runs, oldest first.
 
@@ -625,6 +638,7 @@ class TaskView(msgspec.Struct, frozen=True):
     max_failures: int
     last_error: LastError | None
     worker_count: int
+    last_run: LastRun | None
 
 
 class PoolSession(msgspec.Struct, frozen=True):

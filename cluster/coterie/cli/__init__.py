@@ -20,7 +20,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 SECTIONS: dict[str, tuple[str, ...]] = {
     "Run": ("serve", "dev", "demo", "import"),
-    "Inspect": ("status", "top", "watch", "explain", "doctor"),
+    "Inspect": ("status", "top", "watch", "explain", "deadlocks", "doctor"),
     "Coordinate": (
         "lock",
         "semaphore",

@@ -11,9 +11,9 @@ from msgspec import inspect
 from coterie import durations
 from coterie.api.operations import Operation
 from coterie.cli.completion import NameSource
-from coterie.cli.verbs import LIMIT, PREFIX, SESSION, CliParameter, Kind, Verb, part
+from coterie.cli.verbs import LIMIT, PREFIX, SEARCH, SESSION, CliParameter, Kind, Verb, part
 
-_QUERY = {"prefix": PREFIX, "limit": LIMIT}
+_QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
 
 
 def derived(operations: Iterable[Operation], *verbs: Verb) -> tuple[Verb, ...]:

@@ -19,7 +19,9 @@ TIMESTAMP_FIELDS = frozenset(
     [
         "at_ms",
         "buffered_slot_ms",
+        "ended_at_ms",
         "expires_ms",
+        "granted_at_ms",
         "next_due_ms",
         "next_slot_ms",
         "slot_ms",

@@ -193,6 +193,11 @@ PRIORITY = option(
     "priority", "Priority in the queue; smaller numbers are served first.", kind="number"
 )
 PREFIX = option("prefix", "Only names with this prefix.", place="query")
+SEARCH = option(
+    "search",
+    "Only results with this text in a name, or in the id or meta of a session.",
+    place="query",
+)
 LIMIT = option("limit", "Maximum number of results; default: all.", place="query", kind="number")
 
 
@@ -412,7 +417,12 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
     if answer.stale_ms is not None:
         echo_err(f"state of {answer.endpoint}, up to {roughly(answer.stale_ms)} old")
     response = answer.body
-    if not verb.has_pages or values.get("limit") is not None or verb.items is None:
+    if not verb.has_pages or verb.items is None:
+        return response
+    if values.get("limit") is not None:
+        # The pages of a search can be empty.
+        while not response[verb.items] and "next" in response:
+            response = client.call(_page(request, response["next"])).body
         return response
     following = response.get("next")
     while following is not None:

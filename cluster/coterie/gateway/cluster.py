@@ -19,7 +19,7 @@ from coterie.gateway.requests import ParsedRequest, bad_request
 from coterie.gateway.routes import Backup, Local, Route
 from coterie.node.api import NodeApi
 from coterie.node.config import parse_address, parse_name
-from coterie.wire.frames import MembersRequest
+from coterie.wire.frames import MembersRequest, Storage
 
 
 class Transfer(Body, frozen=True):
@@ -58,6 +58,9 @@ class NodeView(msgspec.Struct, frozen=True):
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
     member that came back without its data) or none. `address` is that for its peers. `replaces` is the
     node that is removed when this one is a voter.
+
+    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last backup since
+    its process started, in milliseconds since 1970. These and `storage` are as last reported.
     """
 
     id: str
@@ -75,6 +78,9 @@ class NodeView(msgspec.Struct, frozen=True):
     member: str
     address: str
     replaces: str | None
+    memory: float | None
+    storage: Storage | None
+    backup_at_ms: int | None
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -95,6 +101,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     applied: int
     digest: str
     ready: bool
+    why_not_ready: str | None
     level: int
     nodes: list[NodeView]
 

@@ -51,6 +51,7 @@ _LOCKS: Final = (
         "GET /v1/explain?session=<other>&want=/locks/orders",
     ),
     ExampleRequest("check a token", "POST /v1/locks/orders/check", {"token": "<lock>"}),
+    ExampleRequest("list deadlocks", "GET /v1/deadlocks"),
     ExampleRequest("show a lock", "GET /v1/locks/orders"),
     ExampleRequest("show a session", "GET /v1/sessions/<worker>"),
     ExampleRequest("list sessions", "GET /v1/sessions?limit=10"),
@@ -60,6 +61,8 @@ _LOCKS: Final = (
         "POST /v1/locks/orders/release",
         {"session": "<worker>", "token": "<lock>"},
     ),
+    ExampleRequest("who held the lock?", "GET /v1/locks/orders/history?limit=1"),
+    ExampleRequest("list ended grants by prefix", "GET /v1/lock-history?prefix=ord&limit=1"),
     ExampleRequest("watch a lock", "GET /v1/watch?path=/locks/orders&after=1", streams=True),
     ExampleRequest(
         "poll the events of all locks",

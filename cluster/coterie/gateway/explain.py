@@ -22,7 +22,16 @@ from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, bad_request, check_session
 from coterie.gateway.routes import Read, ReadContext, Route, read_query
 from coterie.machine.events import path_of, thing_at
-from coterie.machine.explain import ALL_MUST_GO, Edge, Obstacle, WaitCycle, Want, explain
+from coterie.machine.explain import (
+    ALL_MUST_GO,
+    Edge,
+    Obstacle,
+    WaitCycle,
+    Want,
+    deadlocks,
+    explain,
+    want_of,
+)
 
 PATH_LENGTH_MAX: Final = NAME_BYTES_MAX + 20
 _IN_THE_WAY: Final = (LockHeld, LocksHeld, SemaphoreFull, NoTicketFree, NotYourTurn)
@@ -106,6 +115,28 @@ class Explained(msgspec.Struct, frozen=True):
     deadlock: Deadlock | None
     looked_at: int
     complete: bool
+
+
+class Deadlocks(msgspec.Struct, frozen=True):
+    """Cycles of waiting sessions. `complete`: the search reached no limit."""
+
+    deadlocks: list[Deadlock]
+    complete: bool
+
+
+def show_deadlocks(context: ReadContext, request: ParsedRequest) -> Deadlocks:
+    """Return the deadlocks of all sessions."""
+    cycles, is_complete = deadlocks(context.machine.core)
+    return Deadlocks([_deadlock(cycle, request.principal) for cycle in cycles], is_complete)
+
+
+def advice_for(context: ReadContext, session_id: str, kind: str, name: str) -> str | None:
+    """Return the sentence that explains why a session waits for an object; None if it is ending."""
+    session = context.machine.sessions.get(session_id)
+    if session is None:
+        return None
+    want = want_of(context.machine.core, session, kind, name, context.now_ms)
+    return _wanted(want, session_id, context).advice
 
 
 def show(context: ReadContext, request: ParsedRequest) -> Explained:
@@ -285,5 +316,14 @@ ROUTES: tuple[Route, ...] = (
         codes=(SessionNotFound.code, SessionExpired.code),
         query=read_query(SESSION, WANT),
         view=show,
+    ),
+    Read(
+        method="GET",
+        path="/v1/deadlocks",
+        summary="List the sessions that wait for each other.",
+        tag="explain",
+        answer=Deadlocks,
+        query=read_query(),
+        view=show_deadlocks,
     ),
 )

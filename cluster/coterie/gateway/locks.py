@@ -2,26 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from itertools import starmap
+from typing import Final
 
+from msgspec.structs import replace
+
+from coterie.api import limits
 from coterie.api.locks import (
+    EXPLAINED_MAX,
     OPERATIONS,
     AcquireLocks,
     HeldLock,
+    LockHistory,
     LockPage,
     LockView,
     ReleaseLocks,
     WantedLock,
 )
 from coterie.gateway.derived import routes
+from coterie.gateway.explain import advice_for
+from coterie.gateway.paging import scan
 from coterie.gateway.requests import (
     ParsedRequest,
     bad_request,
     check_name,
     check_session,
     wait_ms,
+    wall_ms,
 )
-from coterie.gateway.views import one, page_of, token_check
+from coterie.gateway.routes import ReadContext
+from coterie.gateway.views import token_check
+from coterie.machine.locks.records import KIND, Lock
+
+_ADVICE_WEIGHT: Final = 100
+_POSITION: Final = re.compile("([0-9]{1,5}):(.*)")
 
 
 def acquire_several(request: ParsedRequest) -> AcquireLocks:
@@ -57,8 +74,99 @@ def _names(locks: Sequence[WantedLock | HeldLock]) -> Iterator[str]:
         yield lock.name
 
 
+def show(context: ReadContext, request: ParsedRequest) -> LockView:
+    """Return one lock."""
+    return _view(context, request, check_name(request.path["name"], "name"))
+
+
+def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
+    """Return a page of locks."""
+    matches = _matcher(context, request)
+
+    def check(key: str, lock: Lock | None) -> tuple[str, int, Lock | None]:
+        if lock is None or not request.query["search"]:
+            return key, 1, lock
+        return key, len(lock.holders) + len(lock.queue), lock if matches(lock) else None
+
+    found, following = scan(
+        starmap(check, _in_order(context, request)),
+        lambda lock: _view(context, request, lock.name),
+        limit=request.query["limit"],
+        weight=_weight,
+    )
+    return LockPage(found, following)
+
+
+def show_history(context: ReadContext, request: ParsedRequest) -> LockHistory:
+    """Return a page of the grants of the lock in the path, or of all locks."""
+    machine, query, limit = context.machine, request.query, request.query["limit"]
+    names = check_name(request.path["name"], "name") if request.path else _prefixes(request)
+    from_ms = 0 if query["since"] is None else wall_ms(query["since"], "since")
+    to_ms = limits.WALL_MS_MAX if query["until"] is None else wall_ms(query["until"], "until")
+    below = machine.tokens.last + 1 if query["after"] is None else query["after"]
+    grants = machine.locks.queries.grants(names, from_ms, to_ms, below, limit + 1)
+    if not _reads_sessions(request):
+        grants = [replace(grant, session_name=None) for grant in grants]
+    following = str(grants[limit - 1].token) if len(grants) > limit else None
+    return LockHistory(grants[:limit], machine.locks.queries.coverage(), following)
+
+
+def _in_order(context: ReadContext, request: ParsedRequest) -> Iterator[tuple[str, Lock | None]]:
+    """Iterate over positions and locks. None stands for a lock that came earlier."""
+    queries, prefixes, after = (
+        context.machine.locks.queries,
+        _prefixes(request),
+        request.query["after"],
+    )
+    if request.query["order"] == "name":
+        yield from ((lock.name, lock) for lock in queries.by_name(prefixes, after))
+        return
+    position = _POSITION.fullmatch(after or f"{limits.WAITERS_PER_LOCK_MAX}:")
+    if position is None:
+        raise bad_request("after", "is not a valid position; use `next` of the previous page")
+    length, name = int(position[1]), position[2]
+    for lock in queries.by_queue(prefixes, length, name):
+        yield f"{len(lock.queue)}:{lock.name}", lock
+    for lock in queries.by_name(prefixes, None if length else name):
+        yield f"0:{lock.name}", None if lock.queue else lock
+
+
+def _matcher(context: ReadContext, request: ParsedRequest) -> Callable[[Lock], bool]:
+    """Return the check whether the name of a lock, a holder or a waiter contains the searched text."""
+    text, reads_sessions = request.query["search"], _reads_sessions(request)
+
+    @cache
+    def is_wanted(id: str) -> bool:
+        session = context.machine.sessions.owner(id) if reads_sessions else None
+        return text in id.lower() if session is None else session.matches(text)
+
+    return lambda lock: (
+        text in lock.name.lower()
+        or any(is_wanted(grant.session) for grant in lock.holders.values())
+        or any(is_wanted(entry.session) for _, _, entry in lock.queue)
+    )
+
+
+def _view(context: ReadContext, request: ParsedRequest, name: str) -> LockView:
+    view = context.machine.locks.view(name, context.now_ms, request.query["entries"])
+    if request.query["explain"] and _reads_sessions(request):
+        view.waiters[:EXPLAINED_MAX] = [
+            replace(waiter, advice=advice_for(context, waiter.session, KIND, name))
+            for waiter in view.waiters[:EXPLAINED_MAX]
+        ]
+    return view
+
+
+def _prefixes(request: ParsedRequest) -> tuple[str, ...]:
+    return request.query.get("prefixes") or (request.query["prefix"],)
+
+
+def _reads_sessions(request: ParsedRequest) -> bool:
+    return request.principal.may("read", "sessions", "")
+
+
 def _weight(view: LockView) -> int:
-    return len(view.holders) + len(view.waiters)
+    return len(view.holders) + sum(_ADVICE_WEIGHT if one.advice else 1 for one in view.waiters)
 
 
 ROUTES = routes(
@@ -66,8 +174,10 @@ ROUTES = routes(
     OPERATIONS,
     {
         "POST /v1/locks/{name}/check": token_check("locks"),
-        "GET /v1/locks/{name}": one("locks"),
-        "GET /v1/locks": page_of("locks", LockPage, lambda view: view.name, _weight),
+        "GET /v1/locks/{name}": show,
+        "GET /v1/locks": show_all,
+        "GET /v1/locks/{name}/history": show_history,
+        "GET /v1/lock-history": show_history,
     },
     makers={
         "POST /v1/locks/acquire": acquire_several,

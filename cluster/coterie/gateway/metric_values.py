@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import shutil
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -13,6 +12,7 @@ import msgspec
 from coterie.gateway.admission import Admission
 from coterie.gateway.watchers import Hub
 from coterie.http.limits import BUFFERS, Limits
+from coterie.node import storage
 from coterie.node.api import NodeApi
 from coterie.node.certificates import Certificates
 from coterie.replication.engine import Engine
@@ -93,15 +93,15 @@ def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
         engine.elections_started,
         only_rises=True,
     )
-    free_bytes = shutil.disk_usage(folder).free
+    used = storage.measure(engine, folder)
+    if used is None:
+        return
+    free_bytes, log_bytes, size = used.disk_free_bytes, used.log_bytes, used.snapshot_bytes
     yield MetricValue("coterie_disk_free_bytes", "Free space for the data folder.", free_bytes)
-    log_bytes = engine.journal.size_bytes
     yield MetricValue("coterie_log_bytes", "Size of the log since the last snapshot.", log_bytes)
-    snapshot = engine.snapshots.latest
-    if snapshot is not None:
-        file = (folder / f"snapshot-{snapshot.index}-{snapshot.term}.snap").stat()
-        age_s = max(0.0, time.time() - file.st_mtime)
-        yield MetricValue("coterie_snapshot_bytes", "Size of the newest snapshot.", file.st_size)
+    if size is not None and used.snapshot_at_ms is not None:
+        age_s = max(0.0, time.time() - used.snapshot_at_ms / 1000)
+        yield MetricValue("coterie_snapshot_bytes", "Size of the newest snapshot.", size)
         yield MetricValue("coterie_snapshot_age_seconds", "Age of the newest snapshot.", age_s)
 
 

@@ -6,13 +6,17 @@ yielding to the event loop. A page therefore ends early if its objects are large
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol, TypeVar
 
+S = TypeVar("S")
 T = TypeVar("T")
 
 WEIGHT_MAX = 20_000
 """Maximum weight of a page; takes about ten milliseconds."""
+
+STEPS_MAX = 10_000
+"""Maximum work of a search for one page, in steps of about a microsecond."""
 
 _CHUNK = 2
 
@@ -58,6 +62,39 @@ def named(
         key=key,
         weight=weight,
     )
+
+
+def scan(
+    candidates: Iterable[tuple[str, int, S | None]],
+    view: Callable[[S], T],
+    *,
+    limit: int,
+    weight: Callable[[T], int],
+) -> tuple[list[T], str | None]:
+    """Return a page of search results, and the key after which the search continues, if it does.
+
+    The page also ends after STEPS_MAX, even if it is empty.
+
+    Args:
+        candidates: in order, each with its key, the steps that its check took, and the object if it matches.
+        view: returns the row of an object.
+        limit, weight: see `page`.
+    """
+    rows: list[T] = []
+    last, steps_left, weight_left = None, STEPS_MAX, WEIGHT_MAX
+    for key, steps, match in candidates:
+        if steps_left <= 0:
+            return rows, last
+        if match is not None:
+            if len(rows) == limit:
+                return rows, last
+            row = view(match)
+            weight_left -= weight(row)
+            if rows and weight_left < 0:
+                return rows, last
+            rows.append(row)
+        last, steps_left = key, steps_left - steps
+    return rows, None
 
 
 def page(

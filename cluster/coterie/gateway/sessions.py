@@ -17,7 +17,7 @@ from coterie.api.sessions import (
     SessionView,
 )
 from coterie.gateway.derived import routes
-from coterie.gateway.paging import page
+from coterie.gateway.paging import scan
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import (
     TTL_MS_MAX,
@@ -30,6 +30,7 @@ from coterie.gateway.requests import (
     meta_json,
 )
 from coterie.gateway.routes import Lane, ReadContext
+from coterie.machine.sessions import Session
 
 NONCE_BYTES: Final = 8
 
@@ -68,10 +69,10 @@ def show(context: ReadContext, request: ParsedRequest) -> SessionView:
     after = _AFTER.fullmatch(request.query["after"] or "0-0")
     if after is None:
         raise bad_request("after", "is not a valid position; use `next` of the previous page")
-    found = context.machine.sessions.view(session, context.now_ms, (int(after[1]), int(after[2])))
+    found = context.machine.sessions.owner(session)
     if found is None:
         raise problem_of(context.machine.sessions.refusal(session))
-    return _with_units(context, found)
+    return _view(context, request, found, (int(after[1]), int(after[2])))
 
 
 def show_all(context: ReadContext, request: ParsedRequest) -> SessionPage:
@@ -80,18 +81,30 @@ def show_all(context: ReadContext, request: ParsedRequest) -> SessionPage:
     # The id of an imported session is known only while the session lives.
     if after is not None and sessions.get(after) is None and not sessions.existed(after):
         raise bad_request("after", "is not a valid session id; use `next` of the previous page")
-    found, following = page(
-        lambda after, limit: sessions.list(context.now_ms, after=after, limit=limit),
-        after=after,
+    text, ids = request.query["search"], request.query["ids"]
+    found, following = scan(
+        (
+            (
+                session.id,
+                1 + len(session.meta or b"") // 512,
+                session if session.matches(text) else None,
+            )
+            for session in sessions.after(after, ids)
+        ),
+        lambda session: _view(context, request, session),
         limit=request.query["limit"],
-        key=lambda view: view.session,
         weight=lambda view: 1 + len(view.holds) + len(view.waits),
     )
-    return SessionPage([_with_units(context, view) for view in found], following)
+    return SessionPage(found, following)
 
 
-def _with_units(context: ReadContext, view: SessionView) -> SessionView:
-    """Add the number of units that the session holds of each semaphore."""
+def _view(
+    context: ReadContext, request: ParsedRequest, session: Session, after: tuple[int, int] = (0, 0)
+) -> SessionView:
+    """Return the state of a session, with the number of units that it holds of each semaphore."""
+    view = context.machine.sessions.view_of(
+        session, context.now_ms, *after, request.query["entries"]
+    )
     semaphores = context.machine.semaphores
     holds = [
         replace(hold, units=semaphores.units(hold.name, hold.token))

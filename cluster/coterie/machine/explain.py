@@ -23,12 +23,17 @@ from coterie.api.base import Outcome
 from coterie.machine.core import Core
 from coterie.machine.parked import QueueEntry
 from coterie.machine.primitive import Blocker
+from coterie.machine.sessions import Session
 
 SESSIONS_MAX = 1_000
 """Maximum number of sessions to examine for one explanation."""
 
 STEPS_MAX = 10_000
 """Maximum number of blockers to examine for one explanation; takes about ten milliseconds."""
+
+_SCANNED_MAX = 200_000
+_SESSIONS_PER_START_MAX = 100
+"""Limits of the search for all deadlocks: sessions that are checked for waits, and size of one graph."""
 
 BLOCKERS_SHOWN_MAX = 100
 """Maximum number for one object."""
@@ -131,18 +136,76 @@ def explain(
             for name, position in place.stands(core.position):
                 wants.append(_want(core, place.kind, name, session_id, place, position, now_ms))
     else:
-        kind, name = about
-        of_it = [place for place in places if place.kind == kind and name in place.names]
-        if of_it:
-            place = of_it[0]
-            position = dict(place.stands(core.position))[name]
-            wants.append(_want(core, kind, name, session_id, place, position, now_ms))
-        else:
-            wants.append(_want(core, kind, name, session_id, None, None, now_ms))
-    graph = _Graph(core)
+        wants.append(want_of(core, session, *about, now_ms))
+    graph = _Graph(core, SESSIONS_MAX)
     graph.look(session_id, about)
     is_complete = graph.is_complete and len(places) <= BLOCKERS_SHOWN_MAX
     return Explanation(tuple(wants), graph.circle(session_id), len(graph.waits), is_complete)
+
+
+def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> Want:
+    """Explain one object for a session, without a search for deadlocks."""
+    for place in () if session.places is None else session.places.values():
+        if place.kind == kind and name in place.names:
+            position = dict(place.stands(core.position))[name]
+            return _want(core, kind, name, session.id, place, position, now_ms)
+    return _want(core, kind, name, session.id, None, None, now_ms)
+
+
+def deadlocks(core: Core) -> tuple[list[WaitCycle], bool]:
+    """Return cycles without common sessions, and whether the search reached no limit."""
+    starts, is_complete = _waiting_holders(core)
+    cycles: list[WaitCycle] = []
+    in_cycles: set[str] = set()
+    steps = STEPS_MAX
+    for start in starts:
+        if start in in_cycles:
+            continue
+        if steps <= 0:
+            return cycles, False
+        graph = _Graph(core, _SESSIONS_PER_START_MAX)
+        graph.look(start, None)
+        is_complete &= graph.is_complete
+        steps -= graph.work
+        cycle = graph.circle(start)
+        if cycle is not None and in_cycles.isdisjoint(edge.session for edge in cycle.edges):
+            cycles.append(cycle)
+            in_cycles.update(edge.session for edge in cycle.edges)
+    return cycles, is_complete
+
+
+def _waiting_holders(core: Core) -> tuple[list[str], bool]:
+    """Return the waiting sessions that hold an object with waiters, and whether these are all.
+
+    Every deadlock contains one, while an ordinary queue has none, however long it is.
+    """
+    if not core.parked:
+        return [], True
+    waiting = {one.id: one.places for one in islice(core.sessions, _SCANNED_MAX) if one.places}
+    wanted = (
+        (id, place, name)
+        for id, places in waiting.items()
+        for place in places.values()
+        if place.kind in IN_CIRCLES
+        for name in place.names
+    )
+    found: dict[str, None] = {}
+    seen: set[tuple[str, str]] = set()
+    steps = 2 * STEPS_MAX
+    for id, place, name in wanted:
+        steps -= 1
+        if steps <= 0:
+            return list(found), False
+        if (place.kind, name) in seen:
+            continue
+        for blocker in core.primitives[place.kind].blockers(name, id, place):
+            steps -= 4
+            if blocker.position is not None or steps <= 0:
+                break
+            seen.add((place.kind, name))
+            if blocker.session in waiting:
+                found[blocker.session] = None
+    return list(found), steps > 0 and len(core.sessions) <= _SCANNED_MAX
 
 
 def _want(
@@ -175,7 +238,9 @@ def _want(
         kind=kind,
         name=name,
         waits=place is not None,
-        holds=any(thing[:2] == (kind, name) for thing in islice(owned, STEPS_MAX)),
+        holds=(kind, name, "") in owned
+        if kind == "lock"
+        else any(thing[:2] == (kind, name) for thing in islice(owned, STEPS_MAX)),
         position=position,
         waited_ms=None if since_ms is None else max(0, now_ms - since_ms),
         ends_in_ms=None if place is None else place.expires_in_ms(now_ms),
@@ -243,12 +308,18 @@ class _Graph:
         is_complete: no limit was reached.
     """
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, sessions_max: int) -> None:
+        self._sessions_max = sessions_max
         self._core = core
         self._steps = STEPS_MAX
         self.waits: dict[str, list[_Wait]] = {}
         self.asked: _Wait | None = None
         self.is_complete = True
+
+    @property
+    def work(self) -> int:
+        """Steps of `look` so far, and those that `circle` can take."""
+        return STEPS_MAX - self._steps + len(self.waits) * (10 + len(self.waits) // 2)
 
     def look(self, start: str, about: tuple[str, str] | None) -> None:
         """Examine a session, then those that block it, and so on, breadth first."""
@@ -264,7 +335,7 @@ class _Graph:
                     seen[edge.blocked_by] = None
                     ahead.append(edge.blocked_by)
         while ahead:
-            if len(self.waits) >= SESSIONS_MAX or self._steps <= 0:
+            if len(self.waits) >= self._sessions_max or self._steps <= 0:
                 self.is_complete = False
                 return
             session = ahead.popleft()

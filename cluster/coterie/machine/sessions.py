@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -78,6 +78,11 @@ class Session:
     def things(self) -> int:
         """Number of objects that the session holds or waits for."""
         return len(self.owned) + (0 if self.places is None else len(self.places))
+
+    def matches(self, text: str) -> bool:
+        """Return whether its id, name or meta contains a text, which is in lower case."""
+        meta = (self.meta or b"").decode(errors="replace")
+        return text in f"{self.id}\n{self.name or ''}\n{meta}".lower()
 
     def stand(self, place: QueueEntry) -> None:
         """Add a queue entry."""
@@ -205,7 +210,7 @@ class Sessions:
             after: start after the grant with this token, and the queue entry with this arrival.
         """
         session = self._by_id.get(id)
-        return None if session is None else self._view(session, now_ms, *after)
+        return None if session is None else self.view_of(session, now_ms, *after)
 
     def list(self, now_ms: int, *, after: str | None = None, limit: int = 100) -> list[SessionView]:
         """Return at most `limit` sessions in order of opening.
@@ -214,25 +219,42 @@ class Sessions:
             now_ms: cluster time for `expires_in_ms`.
             after: start after the session with this id, which may have ended.
         """
-        known = None if after is None else self._by_id.get(after)
-        if known is not None:
-            token = known.token
-        else:
-            token = 0 if after is None else token_of(after)
-        start = bisect_right(self._in_order, token, key=_by_token)
-        later = (self._in_order[at] for at in range(start, len(self._in_order)))
-        live = (session for session in later if not session.has_ended)
-        return [self._view(session, now_ms) for session in islice(live, limit)]
+        return [self.view_of(session, now_ms) for session in islice(self.after(after), limit)]
 
-    def _view(self, session: Session, now_ms: int, token: int = 0, arrival: int = 0) -> SessionView:
+    def after(self, id: str | None, only: Collection[str] = ()) -> Iterator[Session]:
+        """Iterate in order of opening.
+
+        Args:
+            id: start after this session, which may have ended.
+            only: ids of the wanted sessions; by default all.
+        """
+        known = None if id is None else self._by_id.get(id)
+        token = token_of(id or "") if known is None else known.token
+        in_order = self._in_order
+        if only:
+            in_order = sorted(filter(None, map(self.owner, dict.fromkeys(only))), key=_by_token)
+        start = bisect_right(in_order, token, key=_by_token)
+        later = (in_order[at] for at in range(start, len(in_order)))
+        return (session for session in later if not session.has_ended)
+
+    def view_of(
+        self,
+        session: Session,
+        now_ms: int,
+        token: int = 0,
+        arrival: int = 0,
+        most: int | None = None,
+    ) -> SessionView:
+        """Like `view`, with at most `most` grants, and as many queue entries."""
+        room = most or limits.SHOWN_MAX
         owned, places = session.owned, session.places or {}
         first = bisect_right([*owned.values()], token) if token else 0
         holds = [
             SessionHold(kind, name, own, part)
-            for (kind, name, part), own in islice(owned.items(), first, first + limits.SHOWN_MAX)
+            for (kind, name, part), own in islice(owned.items(), first, first + room)
         ]
         start = bisect_right([*places], arrival) if arrival else 0
-        entries = [*islice(places.values(), start, start + limits.SHOWN_MAX - len(holds))]
+        entries = [*islice(places.values(), start, start + (most or room - len(holds)))]
         following = None
         if first + len(holds) + start + len(entries) < session.things:
             token = holds[-1].token if holds else token
@@ -252,6 +274,8 @@ class Sessions:
             ],
             holds_revision=session.holds_revision,
             next=following,
+            more_holds=len(owned) - first - len(holds),
+            more_waits=len(places) - start - len(entries),
         )
 
 

@@ -19,9 +19,11 @@ from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
 from coterie.replication.disk import Disk
+from coterie.replication.engine import Engine
 from coterie.replication.identity import Identity
 from coterie.replication.snapshots import Dumper, SnapshotStore
 from coterie.replication.transport import Transport
+from coterie.wire.frames import Storage
 from coterie.wire.members import Members, split_address
 
 if TYPE_CHECKING:
@@ -51,7 +53,7 @@ class Driver:
         listen: (host, port) or a bound socket for connections from peers.
         dial: addresses of peers by name; all others have the address in the list of members.
         secrets: see `Admission`.
-        memory: see `Node`.
+        memory, storage: see `Node`.
         on_fatal: called once with the exception that ended a round. It must stop the process, or at
             least this node.
     """
@@ -71,6 +73,7 @@ class Driver:
         ssl_server: ssl.SSLContext | None = None,
         ssl_client: ssl.SSLContext | None = None,
         memory: Callable[[int], float] = lambda size: 0.0,
+        storage: Callable[[Engine], Storage | None] = lambda engine: None,
     ) -> None:
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
@@ -108,6 +111,7 @@ class Driver:
             wake=self.wake,
             follow=self._follow,
             memory=memory,
+            storage=storage,
         )
 
     async def start(self) -> None:

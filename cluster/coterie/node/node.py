@@ -56,6 +56,7 @@ from coterie.wire.frames import (
     ReadRequest,
     ReadResponse,
     Status,
+    Storage,
     TransferRequest,
     TransferResponse,
     VoteResponse,
@@ -98,6 +99,7 @@ class Node:
         wake: called if a round should follow soon.
         follow: called with the members in force when they change, to connect to them.
         memory: returns the used share of the memory limit, given the maximum that it can need.
+        storage: returns the use of the disk.
     Raises:
         JournalCorrupt, SnapshotCorrupt, EngineFault: the data folder is damaged; the message
             explains what to do. No message was sent to peers.
@@ -118,6 +120,7 @@ class Node:
         wake: Callable[[], None] = lambda: None,
         follow: Callable[[Members | None], None] = lambda members: None,
         memory: Callable[[int], float] = lambda size: 0.0,
+        storage: Callable[[Engine], Storage | None] = lambda engine: None,
     ) -> None:
         self.settings = settings
         self.identity = identity = admission.identity
@@ -135,6 +138,8 @@ class Node:
         self._wake = wake
         self._follow = follow
         self._measure_memory = memory
+        self._measure_storage = storage
+        self._storage: Storage | None = None
         # Used shares of this node and of the fullest one.
         self._memory = self._memory_most = 0.0
         self._admission = admission
@@ -168,6 +173,7 @@ class Node:
         self._handed_over: list[tuple[OnReply, float]] = []
         self._listeners: dict[Callable[[], None], None] = {}
         self._backup: BackupStream | None = None
+        self._backup_at_ms: int | None = None
         self._digests = Digests()
         self._diverged = False
         self._upgradable_since = math.inf
@@ -398,6 +404,7 @@ class Node:
             self._backup = BackupStream(info, self.dump)
         except DumpFailed as error:
             raise errors.Overloaded(f"{error}; try again later") from error
+        self._backup_at_ms = info.wall_ms
         return self._backup
 
     def change_members(
@@ -482,6 +489,9 @@ class Node:
             fronts=self.settings.fronts,
             newest_level=self.settings.newest_level,
             diverged=self._diverged,
+            memory=round(self._memory, 3),
+            storage=self._storage,
+            backup_at_ms=self._backup_at_ms,
         )
         peers = self._peers.statuses(
             now,
@@ -1259,6 +1269,7 @@ class Node:
             since = "its upgrade was finished"
             raise LevelNotSupported(f"{newest + 1} or higher", since=since, newest=newest)
         self._status_at = now + self.settings.status_every
+        self._storage = self._measure_storage(self.engine)
         self._memory = self._measure_memory(
             self.machine.bytes_max + self.engine.journal.size_bytes + _PROCESS_BYTES
         )
@@ -1303,6 +1314,8 @@ class Node:
                 sync_us=int(self._sync_times.mean_s * 1e6),
                 starts=self._admission.starts(),
                 memory=int(self._memory * 1_000),
+                storage=self._storage,
+                backup_at_ms=self._backup_at_ms,
             ),
         )
 

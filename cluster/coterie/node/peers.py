@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from coterie.wire.frames import Status
+from coterie.wire.frames import Status, Storage
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +19,7 @@ class NodeStatus:
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data) or none. replaces: the node that is
     removed when this one is a voter.
+    memory: used share of its memory limit. storage, backup_at_ms: see `Status`.
     """
 
     id: str
@@ -37,6 +38,9 @@ class NodeStatus:
     address: str = ""
     member: str = "none"
     replaces: str | None = None
+    memory: float | None = None
+    storage: Storage | None = None
+    backup_at_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,4 +191,7 @@ class Peers:
             clock_skew_ms=skew_ms,
             newest_level=status.newest_level if status is not None and is_fresh else None,
             diverged=peer in differing,
+            memory=None if status is None else status.memory / 1_000,
+            storage=None if status is None else status.storage,
+            backup_at_ms=None if status is None else status.backup_at_ms,
         )

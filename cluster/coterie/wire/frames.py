@@ -191,13 +191,24 @@ class ReadResponse(PeerMessage, frozen=True, tag=23):
     index: Count | None
 
 
+class Storage(msgspec.Struct, frozen=True):
+    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970."""
+
+    disk_bytes: Count
+    disk_free_bytes: Count
+    log_bytes: Count
+    snapshot_bytes: Count | None
+    snapshot_at_ms: Count | None
+
+
 class Status(PeerMessage, frozen=True, tag=24):
     """The status of a node, sent to every peer about twice a second and after each change of role.
 
     now_ms: cluster time on the leader; 0 on other nodes. wall_ms: the node's wall clock in ms since
     1970. least_level, newest_level: feature levels that its version reads. digest_at: a recent
     position, and the running digest of the node there. sync_us: average duration of a disk sync; 0 if
-    unknown. memory: used share of its memory limit, in thousandths.
+    unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
+    the last backup of this process started.
     """
 
     boot: Count
@@ -217,6 +228,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     sync_us: Count = 0
     starts: Annotated[dict[Text, Text], msgspec.Meta(max_length=64)] = {}
     memory: Count = 0
+    storage: Storage | None = None
+    backup_at_ms: Count | None = None
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

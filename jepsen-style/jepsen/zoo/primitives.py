@@ -111,9 +111,9 @@ def _dead_keep_a_lock() -> Off:
     """A session that ends keeps one of its locks."""
     take = LockTable.take
 
-    def forgetful(self: LockTable, name: str, token: int) -> None:
+    def forgetful(self: LockTable, name: str, *grant: Any) -> None:
         if name != "sim-west":
-            take(self, name, token)
+            take(self, name, *grant)
 
     return replaced(LockTable, take=forgetful)
 

@@ -88,10 +88,21 @@ GROUP = PrimitiveCommand(
             name="list",
             summary="List the locks that are held or waited for.",
             call="GET /v1/locks",
+            parameters=(
+                option(
+                    "order",
+                    "By name, or longest queue first.",
+                    place="query",
+                    kind=("name", "queue"),
+                ),
+            ),
             items="locks",
             id_field="name",
             columns=("name", "mode", "holders#", "queue_length", "current_token"),
-            examples=("coterie locks list --prefix ord -o json",),
+            examples=(
+                "coterie locks list --prefix ord -o json",
+                "coterie locks list --order queue --search orders",
+            ),
         ),
         Verb(
             name="release",
@@ -100,6 +111,41 @@ GROUP = PrimitiveCommand(
             parameters=(LOCK_TOKEN,),
             columns=("released",),
             examples=("coterie locks release orders --token $TOKEN",),
+        ),
+        Verb(
+            name="history",
+            call="GET /v1/locks/{name}/history",
+            parameters=(
+                option(
+                    "since",
+                    "Only grants that were held at this time or later.",
+                    place="query",
+                    metavar="TIME",
+                ),
+                option(
+                    "until",
+                    "Only grants that were held at this time or earlier.",
+                    place="query",
+                    metavar="TIME",
+                ),
+            ),
+            items="grants",
+            id_field="session",
+            columns=(
+                "granted_at_ms",
+                "ended_at_ms",
+                "end",
+                "session",
+                "session_name",
+                "token",
+                "note",
+            ),
+            details="Each node keeps a limited history in memory. With -o json, the field complete "
+            "shows since when no grant is missing.",
+            examples=(
+                "coterie locks history orders",
+                "coterie locks history orders --since 2026-03-01T03:12Z --until 2026-03-01T03:13Z",
+            ),
         ),
         Verb(
             name="acquire-all",

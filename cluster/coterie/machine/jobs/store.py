@@ -231,6 +231,8 @@ class JobStore:
         if state == READY and job.priority < Tube.URGENT_BELOW:
             self.urgent += by
             job.tube.urgent += by
+        if job.history is not None and job.history.came_from is not None:
+            job.tube.dead += by
 
     def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
         """Return the delay of a job in cluster time, and its date or None."""

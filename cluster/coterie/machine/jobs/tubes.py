@@ -166,6 +166,15 @@ class JobQueue:
         entries = self._entries
         return self._jobs[entries[0] & ID_MASK] if entries else None
 
+    def oldest(self, ranks: int) -> Job | None:
+        """Return the job with the smallest id, among those of the first few ranks."""
+        ids: list[int] = []
+        entry = next(iter(self._entries), None)
+        while entry is not None and len(ids) < ranks:
+            ids.append(entry & ID_MASK)
+            entry = next(self._entries.irange((entry | ID_MASK) + 1), None)
+        return self._jobs[min(ids)] if ids else None
+
     def after(self, entry: int | None, limit: int | None) -> list[Job]:
         """Return at most `limit` jobs after an entry, which need not exist. None: no limit."""
         behind = self._entries.irange(entry, inclusive=(False, True))
@@ -233,6 +242,7 @@ class Tube:
         keys: ids of jobs by key; None if empty.
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
+        dead: number of jobs that were moved here as dead letters.
     """
 
     URGENT_BELOW: ClassVar[int] = 1024
@@ -244,6 +254,7 @@ class Tube:
     deletes: int = 0
     pauses: int = 0
     urgent: int = 0
+    dead: int = 0
     waiters: list[TubeQueueEntry] = field(default_factory=list)
     keys: dict[str, int] | None = None
     keepers: dict[str, int] | None = None

@@ -50,7 +50,7 @@ class JobViews(Listed[TubeView]):
         tube = self._store.tubes.get(name)
         if tube is None:
             return None
-        waiters = tube.waiters
+        waiters, oldest = tube.waiters, tube.ready.oldest(ranks=8)
         paused_for_ms, resumes_in_ms = tube.paused_for(now_ms)
         return TubeView(
             tube=name,
@@ -66,6 +66,8 @@ class JobViews(Listed[TubeView]):
             paused_for_ms=paused_for_ms,
             resumes_in_ms=resumes_in_ms,
             oldest_wait_ms=max(0, now_ms - waiters[0].since_ms) if waiters else None,
+            dead=tube.dead,
+            oldest_ready_ms=None if oldest is None else max(0, now_ms - oldest.created_ms),
         )
 
     view = tube

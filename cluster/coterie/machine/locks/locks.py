@@ -37,6 +37,7 @@ from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.locks.multilocks import MultiLocks, not_released
+from coterie.machine.locks.queries import LockQueries
 from coterie.machine.locks.records import (
     KIND,
     Lock,
@@ -102,6 +103,7 @@ class Locks(Listed[LockView]):
         self._table = LockTable(core)
         self._by_name = self._table.by_name
         self.names = self._table.names
+        self.queries = LockQueries(core, self._table)
         self._several = MultiLocks(core, self._table)
         self.handlers: Mapping[type[Command], Handler] = {
             AcquireLock: self.acquire,
@@ -183,7 +185,7 @@ class Locks(Listed[LockView]):
         if session.owned.get(thing) != token:
             return not_released(self._by_name.get(name), name, session, token)
         session.lost(thing)
-        self._table.take(name, token)
+        self._table.take(name, token, session, "released")
         core.events.append(Event("released", KIND, name, session.id, token))
         return LockReleased(name)
 
@@ -192,7 +194,7 @@ class Locks(Listed[LockView]):
     def free(self, session: Session, thing: Owned, token: int) -> None:
         """Release the grant of a session that has ended."""
         name = thing[1]
-        self._table.take(name, token)
+        self._table.take(name, token, session, "expired" if session.has_expired else "closed")
         self._core.events.append(Event("lost", KIND, name, session.id, token))
 
     def leave(self, place: QueueEntry) -> None:
@@ -289,8 +291,12 @@ class Locks(Listed[LockView]):
             return False, None
         return token in lock.holders, newest(lock)
 
-    def view(self, name: str, now_ms: int) -> LockView:
-        """Return the state of one lock. Without holders and waiters it is free."""
+    def view(self, name: str, now_ms: int, most: int | None = None) -> LockView:
+        """Return the state of one lock. Without holders and waiters it is free.
+
+        Args:
+            most: maximum number of holders, and of waiters.
+        """
         lock = self._by_name.get(name)
         if lock is None:
             return LockView(name, None, [], [], 0, None)
@@ -302,7 +308,7 @@ class Locks(Listed[LockView]):
                 max(0, now_ms - grant.since_ms),
                 grant.note,
             )
-            for grant in islice(lock.holders.values(), limits.SHOWN_MAX)
+            for grant in islice(lock.holders.values(), most or limits.SHOWN_MAX)
         ]
         waiters = [
             LockWaiter(
@@ -314,14 +320,14 @@ class Locks(Listed[LockView]):
                 expires_in_ms=entry.expires_in_ms(now_ms),
                 note=entry.note if isinstance(entry, LockQueueEntry) else None,
             )
-            for position, (_, _, entry) in enumerate(lock.queue, 1)
+            for position, (_, _, entry) in enumerate(lock.queue[:most], 1)
         ]
         return LockView(
             name=name,
             mode=holders[0].mode if holders else None,
             holders=holders,
             waiters=waiters,
-            queue_length=len(waiters),
+            queue_length=len(lock.queue),
             current_token=newest(lock) if holders else None,
             more_holders=len(lock.holders) - len(holders),
         )
@@ -339,7 +345,7 @@ class Locks(Listed[LockView]):
         if command.shared or not grant.shared:
             return LockGranted(name, session.id, token, grant.shared)
         if len(lock.holders) == 1 and not lock.queue:
-            del lock.holders[token]
+            self._table.end(lock, token, session, "upgraded")
             return self._table.grant(lock, session, name, False, command.note)
         arrival, _ = self._core.arrival(session.id, KIND, name)
         rank = rank_of(lock, command.priority, arrival)
@@ -350,7 +356,7 @@ class Locks(Listed[LockView]):
         table.remove(lock, place)
         if (own := table.own(session, name)) is not None:
             # It has waited for exclusive mode since before it was granted shared mode.
-            del lock.holders[own.token]
+            table.end(lock, own.token, session, "upgraded")
         self._core.grant(place, table.grant(lock, session, name, place.shared, place.note))
 
     def _would_refuse_to_grant(self, command: AcquireLock) -> Refusal | None:
@@ -399,6 +405,7 @@ class Locks(Listed[LockView]):
                 )
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
+        self._table.history.start_ms = self._core.wall_ms
         name, newest, is_alone = None, 0, False
         for record in records:
             must(name is None or name <= record.name, "locks are not in order of name")

@@ -125,7 +125,7 @@ class MultiLocks:
                 return not_released(self._table.by_name.get(name), name, session, token)
         for name, token in tokens:
             session.lost((KIND, name, ""))
-            self._table.take(name, token)
+            self._table.take(name, token, session, "released")
             core.events.append(Event("released", KIND, name, session.id, token))
         return LocksReleased(tuple(name for name, _ in tokens))
 
@@ -256,7 +256,7 @@ class MultiLocks:
                 continue
             lock = table.by_name.get(name) or table.new(name)
             if own is not None:
-                del lock.holders[own.token]
+                self._table.end(lock, own.token, session, "upgraded")
             given = table.grant(lock, session, name, shared)
             granted.append(GrantedLock(name, given.token, shared))
         return LocksGranted(tuple(granted), session.id)

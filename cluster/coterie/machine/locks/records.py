@@ -7,9 +7,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import ClassVar, TypeAlias
 
-from coterie.api.locks import LockGranted, LockHeld
+from sortedcontainers import SortedList
+
+from coterie.api.locks import GrantEnd, LockGranted, LockHeld
 from coterie.machine.core import Core
 from coterie.machine.events import Event
+from coterie.machine.locks.history import GrantHistory, Row
 from coterie.machine.names import Names
 from coterie.machine.parked import QueueEntry, put_in_order
 from coterie.machine.sessions import Session
@@ -19,13 +22,14 @@ KIND = "lock"
 
 @dataclass(slots=True, eq=False)
 class LockGrant:
-    """A session holds a lock."""
+    """A session holds a lock. `wall_ms` is the time of the grant; 0 if it comes from a snapshot."""
 
     session: str
     token: int
     shared: bool
     since_ms: int
     note: str | None = None
+    wall_ms: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -89,6 +93,7 @@ class Lock:
         multis: entries for several locks, by session and arrival; None if there are none.
     """
 
+    name: str
     holders: dict[int, LockGrant] = field(default_factory=dict)
     queue: list[tuple[int, int, LockEntry]] = field(default_factory=list)
     places: dict[str, LockQueueEntry] | None = None
@@ -101,6 +106,8 @@ class LockTable:
     Attributes:
         waiters: number of entries in all queues; one for several locks counts in each queue.
         candidates: entries for several locks whose session was granted one of these by another request.
+        contended: (negative length of the queue, name) of the locks with waiters, sorted.
+        history: grants that have ended.
     """
 
     def __init__(self, core: Core) -> None:
@@ -109,6 +116,8 @@ class LockTable:
         self.names = Names()
         self.waiters = 0
         self.candidates: dict[int, MultiLockWait] = {}
+        self.contended = SortedList()
+        self.history = GrantHistory()
 
     def __iter__(self) -> Iterator[tuple[str, Lock]]:
         """Iterate in order of name."""
@@ -116,7 +125,7 @@ class LockTable:
 
     def new(self, name: str) -> Lock:
         """Add a free lock."""
-        self.by_name[name] = lock = Lock()
+        self.by_name[name] = lock = Lock(name)
         self.names.add(name)
         return lock
 
@@ -136,7 +145,7 @@ class LockTable:
         """Add a grant. The caller has checked that it is compatible."""
         core = self._core
         token = core.tokens.next()
-        lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note)
+        lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note, core.wall_ms)
         session.took((KIND, name, ""), token)
         core.events.append(Event("granted", KIND, name, session.id, token))
         if lock.multis is not None and session.id in lock.multis:
@@ -145,10 +154,34 @@ class LockTable:
             core.unsettle(KIND, name)
         return LockGranted(name, session.id, token, shared)
 
-    def take(self, name: str, token: int) -> None:
+    def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
+        """Move a grant to the history."""
+        core, grant = self._core, lock.holders.pop(token)
+        row = self.row(lock.name, grant, session, core.wall_ms, why)
+        self.history.add(row, core.now_ms - grant.since_ms)
+
+    def row(
+        self, name: str, grant: LockGrant, session: Session, to_ms: int, why: GrantEnd | None
+    ) -> Row:
+        """Return a grant as the history stores it."""
+        # The estimate is late by the time without a leader, in which cluster time stands still.
+        from_ms = grant.wall_ms or max(0, self._core.wall_ms - self._core.now_ms + grant.since_ms)
+        return (
+            grant.token,
+            name,
+            from_ms,
+            to_ms,
+            session.id,
+            session.name,
+            grant.shared,
+            grant.note,
+            why,
+        )
+
+    def take(self, name: str, token: int, session: Session, why: GrantEnd) -> None:
         """Remove a grant, and the lock if it has no other holders and no waiters."""
         lock = self.by_name[name]
-        del lock.holders[token]
+        self.end(lock, token, session, why)
         if lock.queue:
             self._core.unsettle(KIND, name)
         elif not lock.holders:
@@ -166,7 +199,7 @@ class LockTable:
             put_in_order(lock.multis.setdefault(place.session, {}), place)
         rank = rank_of(lock, place.priority, place.arrival)
         lock.queue.insert(rank, (place.priority, place.arrival, place))
-        self.waiters += 1
+        self._count(lock, 1)
 
     def remove(self, lock: Lock, place: LockEntry) -> None:
         """Remove an entry from the queue of a lock. The caller grants what this makes possible."""
@@ -181,7 +214,16 @@ class LockTable:
             if not lock.multis:
                 lock.multis = None
         del lock.queue[rank_of(lock, place.priority, place.arrival)]
-        self.waiters -= 1
+        self._count(lock, -1)
+
+    def _count(self, lock: Lock, added: int) -> None:
+        """Update `waiters` and `contended` after a change of a queue."""
+        self.waiters += added
+        length = len(lock.queue)
+        if length != added:
+            self.contended.remove((added - length, lock.name))
+        if length:
+            self.contended.add((-length, lock.name))
 
     def refusal(self, lock: Lock, name: str, session: str, rank: int) -> LockHeld:
         """Return the refusal for a session that would be at this rank of the queue, from 0."""

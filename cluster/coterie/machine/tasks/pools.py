@@ -23,6 +23,7 @@ from coterie.api.tasks import (
     FREE,
     HELD,
     AssignedTask,
+    LastRun,
     RunState,
     Schedule,
     SlotRequest,
@@ -143,6 +144,7 @@ class Task:
         timing: None without a schedule.
         max_failures: failed attempts after which a run is given up; 0: no limit.
         last_error: error of the last failed attempt.
+        last_run: the last attempt that ended while it had a schedule.
     """
 
     pool: Pool
@@ -152,6 +154,7 @@ class Task:
     is_renewed: bool = False
     max_failures: int = 0
     last_error: LastError | None = None
+    last_run: LastRun | None = None
     runs: list[Run] = field(default_factory=list)
     timing: TaskTiming | None = None
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, ClassVar
 
 from coterie.api.failures import LastError
-from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, RunState, Schedule
+from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
 from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY
 from coterie.machine.primitive import Record, Table, Weighed, row_of, weight_of
@@ -35,6 +35,8 @@ class _WorkerRecord(Record):
 
 
 class _TaskRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"last_run": 2}
+
     pool: str
     id: str
     data: bytes | None
@@ -42,6 +44,7 @@ class _TaskRecord(Record):
     is_renewed: bool
     max_failures: int
     last_error: LastError | None
+    last_run: LastRun | None = None
 
 
 class _TimingRecord(Record):
@@ -179,6 +182,7 @@ class _Rows:
                 record.is_renewed,
                 record.max_failures,
                 record.last_error,
+                record.last_run,
             )
             self._tasks.tasks += 1
         for pool in self._tasks:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coterie.api.failures import Failure, LastError
-from coterie.api.tasks import BLOCKED, DELAYED, FAILED, FREE, HELD, RunState
+from coterie.api.tasks import BLOCKED, DELAYED, FAILED, FREE, HELD, LastRun, RunState
 from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY
 from coterie.machine.events import Event
@@ -118,7 +118,7 @@ class Runs:
 
     def lose(self, run: Run, session: Session, token: int, failure: Failure | None) -> None:
         """Make the run of an ended session free. With a `failure`, the attempt has failed."""
-        self._let_go(run)
+        self._let_go(run, session, "lost")
         self._emit("lost", run, session.id, token)
         if failure is None or not self._fail(run, failure, session, False):
             self.offer(run)
@@ -182,6 +182,8 @@ class Runs:
         task, core = run.task, self._core
         worker = failure.worker or session.name or session.id
         task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
+        if task.timing is not None and task.last_run is not None:
+            task.last_run = task.last_run._replace(result="failed")
         if task.is_renewed:
             return False  # The old data failed, not the new data.
         run.failures += 1
@@ -197,12 +199,15 @@ class Runs:
         assert session is not None, "the holder of a run has ended"
         session.lost(run.thing)
         token = run.token
-        self._let_go(run)
+        self._let_go(run, session, what)
         self._emit(what, run, session.id, token)
 
-    def _let_go(self, run: Run) -> None:
-        assert run.session is not None
-        worker = run.task.pool.workers.get(run.session)
+    def _let_go(self, run: Run, session: Session, what: str) -> None:
+        core = self._core
+        if run.task.timing is not None and core.level >= 2:
+            name = session.name or session.id
+            run.task.last_run = LastRun(what, name, core.wall_ms, core.now_ms - run.since_ms)
+        worker = run.task.pool.workers.get(session.id)
         if worker is not None:
             del worker.held[run.number]
         run.session, run.token, run.since_ms = None, 0, 0

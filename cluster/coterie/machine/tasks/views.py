@@ -83,6 +83,7 @@ def view_of_task(task: Task, now_ms: int) -> TaskView:
         max_failures=task.max_failures,
         last_error=task.last_error,
         worker_count=task.pool.able(task.id),
+        last_run=task.last_run,
     )
 
 

@@ -1,0 +1,89 @@
+"""Queries across locks, for people who look for a holder. None of them visits all locks at once."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import itemgetter
+
+from coterie.api.limits import WALL_MS_MAX
+from coterie.api.locks import GrantPeriod, HistoryCoverage, mode_of
+from coterie.machine.core import Core
+from coterie.machine.locks.history import Row
+from coterie.machine.locks.records import Lock, LockTable
+from coterie.machine.names import page
+
+
+class LockQueries:
+    """Read-only access to the locks and their history."""
+
+    def __init__(self, core: Core, table: LockTable) -> None:
+        self._core = core
+        self._table = table
+
+    def by_name(self, prefixes: tuple[str, ...], after: str | None) -> Iterator[Lock]:
+        """Iterate over the locks with one of these sorted prefixes, starting after a name."""
+        locks = self._table.by_name
+        for prefix in prefixes:
+            yield from map(locks.__getitem__, page(self._table.names, prefix, after, len(locks)))
+
+    def by_queue(self, prefixes: tuple[str, ...], length: int, after: str) -> Iterator[Lock]:
+        """Iterate over the locks with waiters, longest queue first, starting after a length and name.
+
+        Names without one of the sorted prefixes are skipped by a binary search for each length.
+        """
+        table = self._table
+        while length:
+            for prefix in prefixes:
+                start = (-length, max(prefix, after))
+                for key, name in table.contended.irange(start, inclusive=(prefix > after, True)):
+                    if key != -length or not name.startswith(prefix):
+                        break
+                    yield table.by_name[name]
+            key, _ = next(table.contended.irange((1 - length, "")), (0, ""))
+            length, after = -key, ""
+
+    def grants(
+        self, names: str | tuple[str, ...], from_ms: int, to_ms: int, below: int, limit: int
+    ) -> list[GrantPeriod]:
+        """Return the grants that overlap a period of wall time, newest first.
+
+        Args:
+            names: one name, or prefixes. Only for one name, current grants are included.
+            below: only smaller tokens.
+        """
+        # A row starts with token, name, start and end.
+        history = self._table.history
+        if isinstance(names, str):
+            rows = [row for row in history if row[1] == names]
+            rows += self._current(names)
+        else:
+            rows = [row for row in history if row[1].startswith(names)]
+        rows = [row for row in rows if row[0] < below and row[2] <= to_ms and row[3] >= from_ms]
+        rows.sort(key=itemgetter(0), reverse=True)
+        return [_period(row) for row in rows[:limit]]
+
+    def coverage(self) -> list[HistoryCoverage]:
+        """Return since when the history is complete."""
+        return self._table.history.coverage()
+
+    def _current(self, name: str) -> Iterator[Row]:
+        lock = self._table.by_name.get(name)
+        for grant in () if lock is None else lock.holders.values():
+            session = self._core.sessions.owner(grant.session)
+            assert session is not None, "the holder of a lock has ended"
+            yield self._table.row(name, grant, session, WALL_MS_MAX, None)
+
+
+def _period(row: Row) -> GrantPeriod:
+    token, name, from_ms, to_ms, session, session_name, shared, note, end = row
+    return GrantPeriod(
+        name=name,
+        token=token,
+        mode=mode_of(shared),
+        session=session,
+        session_name=session_name,
+        note=note,
+        granted_at_ms=from_ms,
+        ended_at_ms=None if end is None else to_ms,
+        end=end,
+    )
