@@ -129,6 +129,10 @@ class MultiLockBook(Book):
     def _queue(self, entry: Entry, granted: list[Event]) -> None:
         """Check that no lock is granted to a request that arrived later than a waiting one."""
         standing = dict(self._waiting)
+        # A session may leave, and return with other modes, in one entry.
+        for waiter in standing.values():
+            if not any(isinstance(entry.machine.answer(r), Queued) for r in waiter.requests):
+                self._returns.left(waiter.session, waiter.names, entry.now_ms)
         for parked in entry.queued:
             command = parked.command
             if isinstance(command, AcquireLocks):

@@ -136,6 +136,10 @@ class TicketBook(Book):
     def _queue(self, entry: Entry) -> None:
         """Check that no ticket goes to a claim that arrived later than a waiting one."""
         standing = set(self._waiting)
+        # A session may leave, and return for another ticket, in one entry.
+        for (session, name, _), waiter in self._waiting.items():
+            if not any(_waits(entry.machine, request) for request in waiter.requests):
+                self._returns.left(session, name, entry.now_ms)
         # Add new claims first: a repeat may share a wait whose first request ends in this entry.
         for parked in entry.queued:
             if isinstance(parked.command, ClaimTicket):
