@@ -160,6 +160,9 @@ def _export(_: click.Context, option: click.Parameter, value: str | None) -> Non
         raise click.BadParameter("is empty")
     if value is not None:
         os.environ[f"COTERIE_{str(option.name).upper()}"] = value
+        if option.name == "access_token_file":
+            # It would take precedence over the file.
+            os.environ.pop("COTERIE_ACCESS_TOKEN", None)
 
 
 def _global(name: str, metavar: str, text: str) -> Callable[[F], F]:
@@ -184,6 +187,7 @@ def _global(name: str, metavar: str, text: str) -> Callable[[F], F]:
 @click.option(
     "--token-file",
     "access_token_file",
+    type=click.Path(exists=True, dir_okay=False),
     metavar="FILE",
     expose_value=False,
     callback=_export,

@@ -83,7 +83,7 @@ def command(
             ]
             _show(findings, output)
             exit_with(exits.USAGE)
-        if config.access:
+        if config.access and "COTERIE_ACCESS_TOKEN_FILE" not in os.environ:
             from coterie.gateway.principals import root_token
 
             os.environ.setdefault("COTERIE_ACCESS_TOKEN", root_token(config.secret[0].encode()))
