@@ -10,7 +10,7 @@ Every error states whether the operation certainly did not happen.
     │   ├── ShuttingDown        the node is shutting down
     │   └── Refused             the cluster refused it; `code` explains why
     └── Indefinite              it may have happened; repeat it with the same Idempotency-Key
-        ├── Timeout             there was no response in time
+        ├── Timeout             no response arrived in time
         ├── ConnectionLost      the connection was closed before the response
         └── LockLost            another client may hold the lock; earlier work may have been done
 
@@ -143,7 +143,7 @@ class Indefinite(CoterieError):
 
 
 class Timeout(Indefinite):
-    """There was no response in time."""
+    """No response arrived in time."""
 
     code = "timeout"
 

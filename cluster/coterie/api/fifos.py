@@ -370,7 +370,7 @@ class FifoTicketView(msgspec.Struct, frozen=True, omit_defaults=True):
     """One ticket. `token` is present once its turn is accepted.
 
     `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if
-    there is no timeout. `waiters` is the number of requests that wait for its turn.
+    it has no timeout. `waiters` is the number of requests that wait for its turn.
     """
 
     fifo: str

@@ -208,7 +208,7 @@ class _Members:
         """Change the members; exit if this is refused.
 
         Args:
-            may_be_missing: an unknown node is no error: the client repeats a request whose response was
+            may_be_missing: an unknown node is not an error: the client repeats a request whose response was
                 lost.
         """
         from coterie.client.core import Request, path_of

@@ -192,7 +192,7 @@ class WrapperCommand(click.Command):
         return [*before, "--", command]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Reject options after the command if there is no `--`: it is unclear whose they are."""
+        """Reject options after the command if `--` is missing: it is unclear whose they are."""
         words = [] if "--" in args else self._wrapped(args)
         if any(word.startswith("-") and word != "-" for word in words):
             example = " ".join(("…", "--", *words[:2]))

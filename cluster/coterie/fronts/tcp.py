@@ -85,7 +85,7 @@ class ClientReader(asyncio.StreamReader):
 class TcpServer:
     """Accepts connections, and limits their number.
 
-    Clients may be idle for hours, so there is no time limit. If there are too many connections, a new one
+    Clients may be idle for hours, so they have no time limit. If there are too many connections, a new one
     replaces one that has never sent anything.
 
     Args:

@@ -78,7 +78,7 @@ class ExampleRequest:
         """Return the request with kept values in place of their names.
 
         Raises:
-            KeyError: there is no value with such a name.
+            KeyError: a name is unknown.
         """
         return ExampleRequest(
             self.title,

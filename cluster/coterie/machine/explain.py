@@ -63,7 +63,7 @@ class Want(NamedTuple):
         waited_ms, ends_in_ms: time since the start of the wait, and until it times out.
         refusal: outcome of a request without a wait; None if it would be granted.
         obstacles: holders, then waiters ahead.
-        shown_all: there are no further obstacles.
+        shown_all: the list of obstacles is complete.
         free_in_ms: time until all holders have expired if none is renewed; None if one has no
             session, or there are too many.
     """

@@ -393,7 +393,7 @@ def about(
         parse: converts a raw value; raises ValueError with the solution.
         shape: placeholder for the value in help texts.
         meaning: description for help texts.
-        flag: by default the key with dashes; None if there is no flag.
+        flag: by default the key with dashes; None without a flag.
         is_path: a relative path in a file is relative to the folder of that file.
         is_hidden: the value is never shown.
     """
@@ -531,7 +531,7 @@ class Config:
             "as leader, replace a member that comes back without its data",
         ),
     )
-    # There is no flag, because all users of the machine can read the arguments of a process.
+    # It has no flag, because all users of the machine can read the arguments of a process.
     secret: tuple[str, ...] = field(
         default=(),
         repr=False,
@@ -549,7 +549,7 @@ class Config:
             parse_path, "FILE", "file with these secrets, one on each line", is_path=True
         ),
     )
-    # There is no flag, as above. By default, all nodes derive the same key from the secret.
+    # It has no flag, as above. By default, all nodes derive the same key from the secret.
     room_keys: tuple[str, ...] = field(
         default=(),
         repr=False,
@@ -880,7 +880,7 @@ def _default_of(entry: dataclasses.Field[Any]) -> Any:
     return entry.default
 
 
-# By key; REQUIRED if there is no default.
+# By key; REQUIRED without a default.
 DEFAULTS = {entry.name: _default_of(entry) for entry in dataclasses.fields(Config)}
 
 

@@ -254,7 +254,7 @@ class Node:
         if self._diverged:
             raise errors.NotReady(_DIVERGED)
         if not self._is_member:
-            raise errors.NotReady("this node is no member of the cluster; use another node")
+            raise errors.NotReady("this node is not a member of the cluster; use another node")
         if self._memory_most > command.memory_max:
             raise errors.MemoryFull(
                 f"a node uses {self._memory_most:.0%} of its memory_max; delete jobs or other objects, or "
@@ -712,7 +712,7 @@ class Node:
         return self.machine.newest
 
     def apply_members(self, index: int, members: Members) -> None:
-        """Apply committed members: they are no part of the state. Refuse those that were removed."""
+        """Apply committed members: they are not part of the state. Refuse those that were removed."""
         self.machine.skip(index)
         self._admission.removed = members.removed
         self._follow(self.engine.members)

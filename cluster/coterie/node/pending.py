@@ -44,7 +44,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         parks_for: how long it may remain parked after `deadline`, in seconds.
         sent: how often it was sent to a leader; if 0, it certainly did not happen.
         sent_at: time of the last attempt.
-        is_in_hand: it was sent to the current leader, and there is no outcome yet.
+        is_in_hand: it was sent to the current leader, and has no outcome yet.
         is_parked: it was applied and waits in a queue of the state machine; it is never sent again.
         is_abandoned: its client has disconnected.
         is_leaving: its removal from its queue was requested, because this node shuts down.

@@ -266,7 +266,7 @@ class Journal(list["Entry"]):
 
     @property
     def vacant(self) -> bool:
-        """Whether there is no entry, term or vote: the journal is new, or the disk was erased."""
+        """Whether it has no entry, term or vote: the journal is new, or the disk was erased."""
         return not self and self._term == 0 and self._vote is None
 
     # ---- pysyncobj's interface --------------------------------------------------------------

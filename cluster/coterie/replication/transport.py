@@ -355,7 +355,7 @@ class Transport:
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return
         except OSError as error:
-            # There are no free descriptors: the client stays in the queue, and the listener stays
+            # All descriptors are in use: the client stays in the queue, and the listener stays
             # open.
             self._note_stranger(f"accept failed: {error}")
             loop = asyncio.get_running_loop()

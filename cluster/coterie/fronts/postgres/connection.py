@@ -339,7 +339,7 @@ class PostgresConnection:
                 kept.pop(name, None)
                 self._send(wire.CLOSE_COMPLETE)
             case b"F":
-                raise SqlError("0A000", "the function call protocol is not spoken here")
+                raise SqlError("0A000", "the function call protocol is not supported")
             case _:
                 raise Malformed(f"invalid frontend message type {kind[0]}")
 
@@ -496,7 +496,7 @@ class PostgresConnection:
         if verb == "ROLLBACK" and self._has_effects:
             self._send_warning(
                 "01000",
-                "nothing is undone: what the functions did in this transaction stays done",
+                "nothing is undone: function calls cannot be rolled back",
             )
             self._has_effects = False
         self._status = OPEN if is_partly else IDLE
@@ -565,7 +565,7 @@ def _encoding(name: str) -> str:
     """Return PostgreSQL's name of an encoding, or raise SqlError if it is not supported."""
     encoding = _ENCODINGS.get(name.strip("'\"").lower().replace("-", "").replace("_", ""))
     if encoding is None:
-        raise SqlError("22023", "only the client encoding UTF8 is spoken here")
+        raise SqlError("22023", "only the client encoding UTF8 is supported")
     return encoding
 
 
@@ -584,7 +584,7 @@ def _row(row: Row, columns: Sequence[Column], formats: Sequence[int]) -> bytes:
 def _expand_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
     """Return a format for each value: without formats, text; a single one applies to all."""
     if any(kind not in {0, 1} for kind in formats):
-        raise SqlError("22023", "a format code that is neither 0 nor 1")
+        raise SqlError("22023", "invalid format code; expected 0 or 1")
     if len(formats) <= 1:
         return tuple(formats or (0,)) * count
     if len(formats) != count:

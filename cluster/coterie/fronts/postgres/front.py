@@ -61,7 +61,7 @@ class PostgresFront(Front):
 
     def _find_functions(self, info: ConnectionInfo) -> Functions:
         if not is_name(info.database):
-            raise ValueError("a database is a pool of tasks; this cannot be the name of one")
+            raise ValueError("the database name must be a valid name of a task pool")
         sign_in = self._context.sign_in
         client = self._context.client if sign_in is None else sign_in(info.password)
         session_lock = SessionLock(client, info.database)

@@ -224,8 +224,8 @@ def _fields_of(task: AssignedTask) -> Mapping[str, Any]:
     if not isinstance(fields, dict):
         raise SqlError(
             "22023",
-            f"the data of task {task.id[:80]!r} are no JSON object, so they have no columns",
-            "Put tasks whose data are objects, or set front_postgres_columns to: id bigint, data text",
+            f"the data of task {task.id[:80]!r} is not a JSON object, so it has no columns",
+            "Put tasks whose data is an object, or set front_postgres_columns to: id bigint, data text",
         )
     return fields
 

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 from coterie.fronts.sessionlock.errors import SqlError
 
 SUPPORTED_HINT: Final = (
-    "This is no database. It understands SELECT start_session(), SELECT bump_session($1), "
+    "Coterie is not a database. It supports SELECT start_session(), SELECT bump_session($1), "
     "SELECT end_session($1), SELECT * FROM get_work($1, $2), SELECT finish_tasks($1) and "
     "SELECT add_tasks($1, $2)."
 )
@@ -236,7 +236,7 @@ class _Parser:
             return self._show()
         if verb in _TRANSACTION or verb in _SETTINGS:
             return self._control(verb, tuple(map(_word_of, self._tokens[self._at :])))
-        raise SqlError("0A000", f"{verb.upper()} is not understood here", SUPPORTED_HINT)
+        raise SqlError("0A000", f"{verb.upper()} is not supported", SUPPORTED_HINT)
 
     def _control(self, verb: str, rest: tuple[str, ...]) -> Control:
         if verb == "rollback" and "to" in rest:

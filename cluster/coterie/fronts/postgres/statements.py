@@ -80,7 +80,7 @@ class Statements:
                 raise SqlError(
                     "42703",
                     f'column "{name}" does not exist',
-                    f"{call.name} gives {', '.join(by_name)}; front_postgres_columns sets that.",
+                    f"{call.name} returns {', '.join(by_name)}; front_postgres_columns sets that.",
                 )
         if statement.counted_as is not None:
             return (column_of(statement.counted_as, TYPES[INT8]),)
@@ -95,7 +95,7 @@ class Statements:
             if function.returns_rows:
                 raise SqlError(
                     "0A000",
-                    f"{expression.name} gives rows of several columns",
+                    f"{expression.name} returns rows of several columns",
                     f"Use it in a FROM: SELECT * … {expression.name}(…).",
                 )
             return function.columns[0]._replace(name=item.label)
@@ -224,7 +224,7 @@ def _value(expression: Any, oid: int, arguments: tuple[Any, ...]) -> Any:
     elif isinstance(expression, Constant):
         value = expression.value
     else:
-        raise SqlError("0A000", "a function in the place of an argument is not understood")
+        raise SqlError("0A000", "function calls are not supported as arguments")
     if isinstance(value, str) and oid not in {TEXT, UNKNOWN}:
         return values.from_text(value, oid)
     if isinstance(value, int) and oid in values.INTEGERS:

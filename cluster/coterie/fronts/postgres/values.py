@@ -76,7 +76,7 @@ def decode(raw: bytes | None, oid: int, *, is_binary: bool) -> Any:
         return from_text(_utf8(raw), oid)
     if oid in INTEGERS:
         if len(raw) != INTEGERS[oid]:
-            raise SqlError("22P03", "an integer of the wrong length")
+            raise SqlError("22P03", "invalid length of a binary integer")
         return int.from_bytes(raw, "big", signed=True)
     if oid in _ARRAYS:
         return _array_from_binary(raw)
@@ -86,7 +86,7 @@ def decode(raw: bytes | None, oid: int, *, is_binary: bool) -> Any:
         return _utf8(raw[1:])
     if oid in _TEXT_TYPES:
         return _utf8(raw)
-    raise SqlError("0A000", f"values of the type {oid} are not taken in binary format")
+    raise SqlError("0A000", f"values of the type {oid} are not supported in binary format")
 
 
 def from_text(text: str, oid: int) -> Any:
@@ -180,10 +180,10 @@ def _array_from_binary(raw: bytes) -> list[Any]:
         if dimensions == 0:
             return []
         if dimensions != 1 or item in _ARRAYS:
-            raise SqlError("0A000", "only arrays of one dimension are taken")
+            raise SqlError("0A000", "only one-dimensional arrays are supported")
         (count, _), at = struct.unpack_from("!ii", raw, 12), 20
         if count < 0:
-            raise SqlError("22P03", "an array with that many items cannot be")
+            raise SqlError("22P03", "invalid number of array items")
         if count > ITEMS_MAX:
             raise _too_many_items()
         items: list[Any] = []
@@ -194,11 +194,11 @@ def _array_from_binary(raw: bytes) -> list[Any]:
                 items.append(None)
                 continue
             if length < 0 or at + length > len(raw):
-                raise SqlError("22P03", "an array ends before its items do")
+                raise SqlError("22P03", "incomplete array")
             items.append(decode(raw[at : at + length], item, is_binary=True))
             at += length
     except struct.error as error:
-        raise SqlError("22P03", "an array ends before its items do") from error
+        raise SqlError("22P03", "incomplete array") from error
     return items
 
 
@@ -210,4 +210,4 @@ def _utf8(raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError as error:
-        raise SqlError("22021", "a text that is not UTF-8") from error
+        raise SqlError("22021", "invalid UTF-8") from error

@@ -77,7 +77,7 @@ class MessageReader:
         (length,) = _INT4.unpack_from(self._buffer, head)
         most = MESSAGE_BYTES_MAX if self._is_started else STARTUP_BYTES_MAX
         if not 4 <= length <= most:
-            raise Malformed(f"a message of {length} bytes; from 4 to {most} are taken")
+            raise Malformed(f"invalid message length: {length}; expected 4 to {most} bytes")
         if len(self._buffer) < head + length:
             return None
         kind = bytes(self._buffer[:head])
@@ -112,14 +112,14 @@ class FieldReader:
         """Read the number of the following elements."""
         count = self.int2()
         if count < 0:
-            raise Malformed("a negative number of parts")
+            raise Malformed("negative count in a message")
         return count
 
     def take(self, count: int) -> bytes:
         """Read this number of bytes."""
         end = self._at + count
         if count < 0 or end > len(self._body):
-            raise Malformed("a message ends before its parts do")
+            raise Malformed("incomplete message")
         part, self._at = self._body[self._at : end], end
         return part
 
@@ -127,13 +127,13 @@ class FieldReader:
         """Read a string that ends with a zero byte."""
         end = self._body.find(b"\0", self._at)
         if end < 0:
-            raise Malformed("a text without an end")
+            raise Malformed("unterminated string")
         raw = self._body[self._at : end]
         self._at = end + 1
         try:
             return raw.decode()
         except UnicodeDecodeError as error:
-            raise Malformed("a text that is not UTF-8") from error
+            raise Malformed("invalid UTF-8") from error
 
     def value(self) -> bytes | None:
         """Read a length and a value; return None for NULL."""
@@ -143,7 +143,7 @@ class FieldReader:
     def end(self) -> None:
         """Check that all data has been read."""
         if self._at != len(self._body):
-            raise Malformed("a message goes on after its parts")
+            raise Malformed("unexpected data at the end of a message")
 
 
 class Parse(NamedTuple):

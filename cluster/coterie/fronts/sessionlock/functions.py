@@ -119,7 +119,7 @@ class SessionLock:
             if not is_name(id):
                 raise SqlError(
                     "22023",
-                    f"{id[:40]!r} is no id of a task: use 1 to {limits.NAME_BYTES_MAX} bytes "
+                    f"{id[:40]!r} is not a valid task id; use 1 to {limits.NAME_BYTES_MAX} bytes "
                     "without control characters",
                 )
             if data is not None and len(data) > limits.TASK_DATA_BYTES_MAX:

@@ -155,7 +155,9 @@ class SessionLockFront(Front):
         async def handle(request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
             pool = parameters.get("pool", POOL)
             if not is_name(pool):
-                return _error(HTTPStatus.BAD_REQUEST, "22023", f"{pool[:80]!r} is no pool's name")
+                return _error(
+                    HTTPStatus.BAD_REQUEST, "22023", f"{pool[:80]!r} is not a valid pool name"
+                )
             try:
                 arguments = decoder.decode(request.body or b"{}")
             except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -33,7 +33,7 @@ class FifoTicket:
         number: order among all tickets; the token at which it was taken.
         token: of the accepted turn, or of the notification; 0 before.
         since_ms: time of the last change of state.
-        timer: ends the state; None if there is no timeout.
+        timer: ends the state; None without a timeout.
         receivers: number of clients that received the turn and may still be connected.
         place: queue entry of its waiting requests; None if there are none.
     """
