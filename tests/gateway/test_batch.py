@@ -24,6 +24,7 @@ async def test_responses_are_those_of_single_commands(any_api: Api, as_cbor: boo
     commands = [
         take("a", ann),
         {"call": "POST /v1/sessions", "ttl": "30s", "name": "bob"},
+        # The operation id of version 0.2.
         {"call": "post_locks_name_release", "name": "a", "session": ann, "token": 0},
         {"call": "POST /v1/locks/b/acquire", "body": {"session": ann, "mode": "shared"}},
         {"call": f"DELETE /v1/sessions/{ann}"},
@@ -202,7 +203,7 @@ async def test_a_join_returns_a_signed_pass(api: Api) -> None:
         ([{"call": "POST /v1/batch", "commands": []}], "commands[0].call"),
         ([{"call": "post_batch", "commands": []}], "commands[0].call"),
         ([{"call": "nonsense"}], "commands[0].call"),
-        ([{"call": "post_locks_name_acquire", "session": "1-a"}], "commands[0].name"),
+        ([{"call": "acquireLock", "session": "1-a"}], "commands[0].name"),
         ([take("a", "1-a"), take("a%", "1-a")], "commands[1].name"),
         ([take("a", "1-a", wait="3s")], "commands[0].wait"),
         ([take("a", "1-a", wait="soon")], "commands[0].wait"),

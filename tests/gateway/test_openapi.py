@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -89,6 +90,15 @@ def test_the_document_has_every_route_and_no_other(document: Any) -> None:
     assert all(tag["description"] for tag in document["tags"])
 
 
+def test_the_document_suits_code_generators(document: Any) -> None:
+    """Names are readable, and tokens, which are large after a restore, have 64 bits."""
+    ids = {operation["operationId"] for _, _, operation in operations(document)}
+    assert ids > {"openSession", "acquireLock", "acquireLocks", "getLock", "listLocks", "setRole"}
+    assert [each for each in ids if not re.fullmatch(r"[a-z]+([A-Z][a-z]+)+", each)] == []
+    grant = document["components"]["schemas"]["LockGranted"]
+    assert grant["properties"]["token"]["format"] == "int64"
+
+
 def test_operations_are_complete(document: Any) -> None:
     """Check parameters, body, statuses, content types and header fields."""
     acquire = document["paths"]["/v1/locks/{name}/acquire"]["post"]
@@ -118,7 +128,7 @@ def test_generated_clients_compile(document: Any) -> None:
 
     schemas = document["components"]["schemas"]
     for name, schema in schemas.items():
-        for field, one in schema["properties"].items():
+        for field, one in schema.get("properties", {}).items():
             assert len(scalars(one)) < 2, f"{name}.{field}"
     for one in objects(schemas):
         assert "properties" in one or "additionalProperties" in one, one

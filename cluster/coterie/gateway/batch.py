@@ -3,7 +3,7 @@
 A command is `{"call": "POST /v1/locks/orders/acquire", "session": …}`: method and path of a request,
 and the fields of its body. The fields can also be grouped under `body`, unless the body has a field
 with this name, as that of a job has. `call` can also be an operation id, such as
-`post_locks_name_acquire`; then the names of the path are fields, too.
+`acquireLock`; then the names of the path are fields, too.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from coterie.api.base import Command
 from coterie.api.batch import ANSWER_BYTES_MAX, SINGLE_COMMANDS, Batch
 from coterie.api.operations import BODY_BYTES_LIMIT, Body
 from coterie.api.rooms import RoomJoined
+from coterie.gateway.operation_ids import former_id
 from coterie.gateway.passes import Passes
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.batch import BatchDone, BatchResult
@@ -96,6 +97,9 @@ class _Calls:
                 self._atomic[kind] = f"{route.method} {route.path}"
         calls = self._by_operation.values()
         self._router = Router((call.route.method, call.route.path, call) for call in calls)
+        self._by_operation |= {
+            former_id(call.route.method, call.route.path): call for call in calls
+        }
 
     def command(self, batch: ParsedRequest) -> Batch:
         """Return the command of a batch."""

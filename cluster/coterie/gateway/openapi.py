@@ -83,8 +83,13 @@ def document(routes: Iterable[Route], version: str) -> bytes:
                 {"name": tag, "description": _TAGS.get(tag, "")}
                 for tag in dict.fromkeys(route.tag for route in all_routes)
             ],
-            "paths": paths,
-            "components": {"schemas": components},
+            "paths": _for_generators(paths),
+            # A token is needed only with access control.
+            "security": [{}, {"accessToken": []}],
+            "components": {
+                "schemas": _for_generators(components | _problem_schemas(schema_of)),
+                "securitySchemes": {"accessToken": {"type": "http", "scheme": "bearer"}},
+            },
         }
     )
     return text + b"\n"
@@ -102,20 +107,30 @@ def _with_short_names(
 
     def renamed(value: Any) -> Any:
         if isinstance(value, dict):
-            found = {
+            return {
                 key: refs.get(item, item) if key == "$ref" else renamed(item)
                 for key, item in value.items()
             }
-            if found.get("type") == "object" and "properties" not in found:
-                # This is the default, but code generators for Java and Go require it.
-                found.setdefault("additionalProperties", True)
-            return found
         return [renamed(item) for item in value] if isinstance(value, list) else value
 
     return (
         [renamed(schema) for schema in schemas],
         {short[name]: renamed(schema) for name, schema in components.items()},
     )
+
+
+def _for_generators(value: Any) -> Any:
+    """Return a part of the document with the details that code generators need."""
+    if not isinstance(value, dict):
+        return [_for_generators(item) for item in value] if isinstance(value, list) else value
+    found = {key: _for_generators(item) for key, item in value.items()}
+    if found.get("type") == "object" and "properties" not in found:
+        # This is the default, but generators for Java and Go require it.
+        found.setdefault("additionalProperties", True)
+    if found.get("type") == "integer":
+        # They would use 32 bits, which is too little for tokens and times.
+        found.setdefault("format", "int64")
+    return found
 
 
 def _examples(routes: tuple[Route, ...]) -> dict[tuple[str, str], list[RecordedExample]]:
@@ -264,7 +279,7 @@ def _responses(
     for code in dict.fromkeys((*route.all_codes, *(() if route.is_open else replies.ACCESS_CODES))):
         by_status.setdefault(KINDS[code].status, []).append(code)
     for status, codes in sorted(by_status.items()):
-        schema = {"schema": _problem(codes, schema_of)}
+        schema = {"schema": _problem(codes)}
         responses[str(status)] = {
             "description": "; ".join(f"{code}: {KINDS[code].title}" for code in codes),
             "headers": _problem_headers(codes),
@@ -273,20 +288,30 @@ def _responses(
     return responses
 
 
-def _problem(
-    codes: list[str], schema_of: dict[type[msgspec.Struct], dict[str, Any]]
-) -> dict[str, Any]:
-    choices = [
-        {
+def _problem(codes: list[str]) -> dict[str, Any]:
+    refs = {code: _REF.format(name=_problem_name(code)) for code in codes}
+    choices = [{"$ref": ref} for ref in refs.values()]
+    if len(choices) == 1:
+        return choices[0]
+    return {"oneOf": choices, "discriminator": {"propertyName": "code", "mapping": refs}}
+
+
+def _problem_schemas(schema_of: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
+    """Return a named schema for each code, so that generated clients have one type for it."""
+    return {
+        _problem_name(code): {
             "allOf": [
                 schema_of[ProblemDocument],
                 *([schema_of[replies.REASONS[code]]] if code in replies.REASONS else []),
-                {"properties": {"code": {"const": code}}},
+                {"properties": {"code": {"type": "string", "const": code}}},
             ]
         }
-        for code in codes
-    ]
-    return choices[0] if len(choices) == 1 else {"oneOf": choices}
+        for code in KINDS
+    }
+
+
+def _problem_name(code: str) -> str:
+    return f"{code.title().replace('_', '')}Problem"
 
 
 def _headers(route: Route) -> dict[str, Any]:

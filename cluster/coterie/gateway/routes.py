@@ -6,7 +6,6 @@ always agree.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -17,6 +16,7 @@ import msgspec
 from coterie.api.base import Command
 from coterie.api.operations import BODY_BYTES_MAX, CONSISTENCY, Body, Nothing, Query
 from coterie.gateway.matching import Filter
+from coterie.gateway.operation_ids import operation_id
 from coterie.gateway.passes import Passes
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.gateway.requests import ParsedRequest, path_segment
@@ -78,9 +78,8 @@ class Route:
 
     @property
     def operation(self) -> str:
-        """Operation id, such as `post_locks_name_acquire`."""
-        words = re.findall(r"\w+", self.path.removeprefix("/v1"))
-        return "_".join((self.method.lower(), *words))
+        """Operation id, such as `acquireLock`."""
+        return operation_id(self.method, self.path)
 
     @property
     def all_codes(self) -> tuple[str, ...]:

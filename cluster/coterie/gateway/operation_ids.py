@@ -1,0 +1,70 @@
+"""Operation ids: the names of methods in generated clients, and of calls in a batch."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_VERBS: Final = {"GET": "get", "PUT": "set", "DELETE": "delete"}
+
+# Operations for which the rule gives an ambiguous or unusual name.
+_IRREGULAR: Final = {
+    "POST /v1/sessions": "openSession",
+    "POST /v1/sessions/keepalive": "renewSessions",
+    "POST /v1/sessions/{session}/keepalive": "renewSession",
+    "DELETE /v1/sessions/{session}": "closeSession",
+    "POST /v1/resources/{name}/tickets": "issueTicket",
+    "DELETE /v1/resources/{name}/tickets/{ticket}": "revokeTicket",
+    "POST /v1/resources/{name}/claim": "claimTicket",
+    "POST /v1/resources/{name}/release": "releaseTicket",
+    "POST /v1/fifos": "createFifo",
+    "POST /v1/fifos/{fifo}/tickets": "joinFifo",
+    "POST /v1/fifos/{fifo}/tickets/{ticket}/wait": "awaitTurn",
+    "POST /v1/fifos/{fifo}/tickets/{ticket}/done": "finishTurn",
+    "DELETE /v1/fifos/{fifo}/tickets/{ticket}": "leaveFifo",
+    "GET /v1/fifos/{fifo}/tickets/{ticket}": "getFifoTicket",
+    "GET /v1/rooms/{room}/status": "getPlace",
+    "POST /v1/tubes/{tube}/jobs": "putJob",
+    "POST /v1/tubes/{tube}/reserve": "reserveJobs",
+    "POST /v1/reserve": "reserveFromTubes",
+    "DELETE /v1/jobs/{job}": "cancelJob",
+    "DELETE /v1/tubes/{tube}/jobs": "cancelJobByKey",
+    "GET /v1/tubes/{tube}/peek": "peekJob",
+    "PUT /v1/pools/{pool}/tasks": "putTasks",
+    "POST /v1/pools/{pool}/work": "takeTasks",
+    "POST /v1/pools/{pool}/finish": "finishTasks",
+    "POST /v1/pools/{pool}/release": "releaseTasks",
+    "GET /v1/whoami": "getIdentity",
+    "POST /v1/batch": "runBatch",
+    "GET /v1/watch": "watchEvents",
+    "GET /v1/explain": "explainWait",
+    "POST /v1/cluster/transfer": "transferLeadership",
+    "POST /v1/cluster/members": "addMember",
+    "DELETE /v1/cluster/members/{name}": "removeMember",
+    "GET /livez": "getLiveness",
+    "GET /readyz": "getReadiness",
+    "GET /metrics": "getMetrics",
+    "GET /docs": "getDocs",
+}
+
+
+def operation_id(method: str, path: str) -> str:
+    """Return a verb and a noun, such as `listLocks`, `getLock` or `acquireLock`."""
+    if (irregular := _IRREGULAR.get(f"{method} {path}")) is not None:
+        return irregular
+    # "locks/{name}" is one lock.
+    *before, last = re.sub(r"s?/{\w+}", "", path.removeprefix("/v1")).split("/")
+    if path.endswith("}"):
+        verb, noun = _VERBS[method], last
+    elif method != "GET":
+        verb, noun = last, before[-1]
+    elif last.endswith("s"):
+        verb, noun = "list", last
+    else:
+        verb, noun = "get", f"{before[-1]} {last}"
+    return verb + re.sub(r"\W", "", noun.title())
+
+
+def former_id(method: str, path: str) -> str:
+    """Return the id of version 0.2, such as `post_locks_name_acquire`, which batches still accept."""
+    return "_".join((method.lower(), *re.findall(r"\w+", path.removeprefix("/v1"))))
