@@ -130,7 +130,7 @@ MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs
 
 .PHONY: docs
 docs: $(READY) ## build the documentation into site/, without a network
-	@$(MKDOCS) build --quiet --strict --config-file docs/mkdocs.yml
+	@$(MKDOCS) build --strict --config-file docs/mkdocs.yml
 	@echo "file://$(CURDIR)/site/index.html"
 
 .PHONY: docs-serve

@@ -31,13 +31,16 @@ theme:
     - content.tabs.link
     - navigation.footer
     - navigation.indexes
+    - navigation.prune
     - navigation.sections
     - navigation.top
     - search.highlight
     - toc.follow
 
 plugins:
-  - search
+  - search:
+      # Punctuation separates words too, so that "(mutex)" and "client.tube" are found.
+      separator: '[\s\-,:=\[\]()"/]+|\.(?!\d)'
   # Search also works without a web server.
   - offline
   # Replaces lines such as "::: coterie.fencing" with the signatures and docstrings.
@@ -65,7 +68,9 @@ markdown_extensions:
   - tables
   - toc:
       permalink: true
-  - pymdownx.highlight
+  - pymdownx.highlight:
+      # One element for each line, so that the copy button can omit output; see site.css.
+      line_spans: __span
   - pymdownx.inlinehilite
   - pymdownx.snippets:
       base_path: [docs, .]
@@ -75,7 +80,7 @@ markdown_extensions:
       alternate_style: true
 
 extra_css:
-  - assets/pictures.css
+  - assets/site.css
 
 extra:
   generator: false
@@ -98,6 +103,9 @@ nav:
   - Getting started:
       - Overview: index.md
       - quickstart.md
+      - choosing.md
+      - tutorial.md
+      - troubleshooting.md
       - proof.md
   - Concepts:
       - concepts/sessions.md
@@ -143,14 +151,56 @@ nav:
       - recipes/django.md
       - recipes/fastapi.md
       - recipes/cron.md
+      - recipes/dramatiq.md
+      - recipes/kubernetes.md
+      - recipes/deployments.md
   - Operations:
       - operations.md
+      - containers.md
       - rehearsal.md
       - access.md
       - Settings: reference/settings.md
       - reference/metrics.md
-      - Command line: reference/cli.md
+      - Command line:
+          - reference/cli/index.md
+          - coterie backup: reference/cli/backup.md
+          - coterie barriers: reference/cli/barriers.md
+          - coterie batch: reference/cli/batch.md
+          - coterie bench: reference/cli/bench.md
+          - coterie certs: reference/cli/certs.md
+          - coterie claim: reference/cli/claim.md
+          - coterie completion: reference/cli/completion.md
+          - coterie deadlocks: reference/cli/deadlocks.md
+          - coterie demo: reference/cli/demo.md
+          - coterie dev: reference/cli/dev.md
+          - coterie doctor: reference/cli/doctor.md
+          - coterie explain: reference/cli/explain.md
+          - coterie fifos: reference/cli/fifos.md
+          - coterie import: reference/cli/import.md
+          - coterie jobs: reference/cli/jobs.md
+          - coterie lock: reference/cli/lock.md
+          - coterie locks: reference/cli/locks.md
+          - coterie members: reference/cli/members.md
+          - coterie quotas: reference/cli/quotas.md
+          - coterie recover: reference/cli/recover.md
+          - coterie resources: reference/cli/resources.md
+          - coterie restore: reference/cli/restore.md
+          - coterie roles: reference/cli/roles.md
+          - coterie rooms: reference/cli/rooms.md
+          - coterie semaphore: reference/cli/semaphore.md
+          - coterie semaphores: reference/cli/semaphores.md
+          - coterie serve: reference/cli/serve.md
+          - coterie sessions: reference/cli/sessions.md
+          - coterie status: reference/cli/status.md
+          - coterie tasks: reference/cli/tasks.md
+          - coterie tokens: reference/cli/tokens.md
+          - coterie top: reference/cli/top.md
+          - coterie transfer: reference/cli/transfer.md
+          - coterie upgrade: reference/cli/upgrade.md
+          - coterie watch: reference/cli/watch.md
+          - coterie whoami: reference/cli/whoami.md
       - HTTP API: reference/http.md
+      - openapi.md
       - Channel protocol: reference/channel.md
   - Migration:
       - migration/index.md

@@ -3,7 +3,8 @@
 The language of a block determines how it is tested. In a `console` block, text after `$ ` is a
 command, a line that ends with a backslash continues on the next one, and other lines are output. A
 `python` block is a program; its output is in the next block of class `output`. Other blocks, and
-those of class `no-run`, are not executed.
+those of class `no-run`, are not executed. A program with a title is saved under this name, for later
+commands.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ class Block:
         line: number of its first line of text, from 1.
         language: the first class, or the text after the fence; may be empty.
         classes: the other classes.
+        title: name of the file that it shows; may be empty.
     """
 
     page: str
@@ -41,6 +43,7 @@ class Block:
     language: str
     classes: tuple[str, ...]
     text: str
+    title: str = ""
 
     @property
     def is_run(self) -> bool:
@@ -102,7 +105,8 @@ def _block(page: str, opening: re.Match[str], lines: Iterator[tuple[int, str]]) 
         classes.insert(0, opening["language"])
     language = classes.pop(0) if classes else ""
     text = textwrap.dedent("\n".join(inside))
-    return Block(page, first or 0, language, tuple(classes), text)
+    title = re.search(r'title="(.*?)"', opening[0])
+    return Block(page, first or 0, language, tuple(classes), text, title[1] if title else "")
 
 
 def commands_of(block: Block) -> list[Command]:

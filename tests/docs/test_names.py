@@ -35,7 +35,7 @@ KINDS: dict[str, tuple[type, ...]] = {
     "leadership": (elections.Candidacy,),
     "leading": (elections.Candidacy,),
 }
-_USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!py\b|md\b)([a-z_]+)\b(?![./-]\w)")
+_USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!(?:py|md|go|log)\b)([a-z_]+)\b(?![./-]\w)")
 
 
 @cache

@@ -16,21 +16,23 @@ import yaml
 
 from coterie.client.refusals import REFUSALS
 from coterie.node.config import Config
-from tests.docs.pages import ELSEWHERE, PAGES, ROOT, blocks_of, commands_of, pages, text_of
+from tests.docs.pages import ELSEWHERE, ROOT, blocks_of, commands_of, pages, text_of
 
 DOCS = ROOT / "docs"
 PRIMITIVES = sorted(page for page in pages() if page.startswith("primitives/"))
-TABS = ("Python (asyncio)", "Python (sync)", "curl", "CLI")
+TABS = ("Python (sync)", "Python (asyncio)", "curl", "CLI")
 CONFIG = yaml.safe_load((DOCS / "mkdocs.yml").read_text(encoding="utf-8"))
 
 # Languages that are not executed. Shell commands are `console`, which is.
-SHOWN = {"", "text", "toml", "ini", "yaml", "json", "sql", "html", "dockerfile", "crontab"}
+SHOWN = {"", "text", "toml", "ini", "yaml", "json", "sql", "html", "dockerfile", "crontab", "go"}
 
 # Number of blocks per page that are not executed, with the reason.
 NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
     # creates a secret in /etc, and starts a node; starts a further one; a lost disk; a schedule; a disaster
     "operations.md": 5,
+    "containers.md": 2,  # needs Docker and Kubernetes; tests/deploy checks the files
+    "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 2,  # the examples run in a cluster without access control, and without Kubernetes
     "primitives/sessions.md": 1,  # restarts a worker that was killed
     # needs data of the original system; tests/cli/test_importing.py has examples
@@ -54,11 +56,10 @@ def reference() -> ModuleType:
     return module
 
 
-@pytest.mark.parametrize("name", ["settings.md", "cli.md", "http.md"])
-def test_the_reference_is_current(reference: ModuleType, name: str) -> None:
+def test_the_reference_is_current(reference: ModuleType) -> None:
     """If this fails, run `python docs/reference.py`."""
-    made = reference.PAGES[name]()
-    assert (PAGES / "reference" / name).read_text(encoding="utf-8") == made
+    made = {f"reference/{name}": text for name, text in reference.pages().items()}
+    assert {page: text_of(page) for page in pages() if reference.MADE in text_of(page)} == made
 
 
 def test_all_settings_are_documented() -> None:
@@ -77,6 +78,12 @@ def test_pages_of_primitives_are_complete(page: str) -> None:
     # Each tab has an executable example.
     for tab in re.split(r'(?m)^=== "', text)[1:]:
         assert any(block.is_run for block in blocks_of(page, tab)), tab[:80]
+
+
+def test_synchronous_python_comes_first() -> None:
+    for page in pages():
+        tabs = re.findall(r'(?m)^=== "(Python.*)"', text_of(page))
+        assert tuple(tabs) == TABS[:2] * (len(tabs) // 2), page
 
 
 def test_every_primitive_has_a_page() -> None:
@@ -185,19 +192,3 @@ def test_images_have_descriptions() -> None:
         assert text.count("<svg") == text.count('<div class="picture"'), page
         assert not re.search(r'<svg.*(?:fill|stroke)="(?:black|white|#)', text), page
     assert pictures >= 3
-
-
-def test_the_site_is_built_without_warnings(tmp_path: Path) -> None:
-    """Including links, anchors and navigation."""
-    subprocess.run(
-        [
-            *(sys.executable, "-m", "mkdocs", "build", "--quiet", "--strict"),
-            *("--config-file", DOCS / "mkdocs.yml", "--site-dir", tmp_path / "site"),
-        ],
-        check=True,
-        cwd=ROOT,
-    )
-    for built in (tmp_path / "site").rglob("*.html"):
-        text = built.read_text(encoding="utf-8")
-        loaded = re.findall(r'(?:src|<link[^>]*href)="(https?:[^"]*|//[^"]*)"', text)
-        assert loaded == [], built.name

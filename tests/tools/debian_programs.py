@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Find or download programs that tests compare with or use: beanstalkd, promtool, and Chromium.
+"""Find or download programs that tests compare with or use: beanstalkd, promtool, Redis, Chromium.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
 are skipped; with CI=true, they fail.
@@ -19,6 +19,7 @@ PACKAGES = {
     "beanstalkd": "beanstalkd",
     "promtool": "prometheus",
     "chromium": "chromium-headless-shell",
+    "redis-server": "redis-server",
 }
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
@@ -31,6 +32,12 @@ export XDG_DATA_HOME="$root/usr/share"
 [ -e /etc/fonts/fonts.conf ] || export FONTCONFIG_PATH="$root/etc/fonts"
 exec "$root/usr/lib/chromium/chromium-headless-shell" "$@"
 """
+REDIS = """#!/bin/sh
+root=$(cd "$(dirname "$0")/../redis-server" && pwd)
+LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-*) exec "$root/usr/bin/redis-server" "$@"
+"""
+# Programs that need their dependencies: the script that starts each, and a further package.
+SCRIPTS = {"chromium": (CHROMIUM, "fonts-liberation"), "redis-server": (REDIS, "redis-tools")}
 
 
 def find(program: str) -> Path | None:
@@ -67,10 +74,11 @@ def prepare(program: str) -> Path | None:
     apt = ["apt-get", "-q", "-o", f"Dir::State::lists={lists.parent}", "-o", "APT::Sandbox::User="]
     apt += ["-o", f"Dir::Cache={scratch}", "-o", f"Dir::Cache::archives={scratch}"]
     steps = [[*apt, "update"], [*apt, "download", package]]
-    if program == "chromium":
+    script, further = SCRIPTS.get(program, ("", ""))
+    if script:
         # Also download the libraries that this machine lacks. Nothing is installed.
-        install = ["install", "--download-only", "--yes", "--no-install-recommends"]
-        steps.append([*apt, "-o", "Debug::NoLocking=1", *install, package, "fonts-liberation"])
+        install = ["install", "--download-only", "--yes", "--no-install-recommends", "--reinstall"]
+        steps.append([*apt, "-o", "Debug::NoLocking=1", *install, package, further])
     try:
         for step in steps:
             done = subprocess.run(
@@ -83,10 +91,10 @@ def prepare(program: str) -> Path | None:
         for file in scratch.glob("*.deb"):
             subprocess.run(["dpkg", "--extract", file, root], timeout=300, check=True)
         target.parent.mkdir(exist_ok=True)
-        if program == "chromium":
+        if script:
             shutil.rmtree(TOOLS / program, ignore_errors=True)
             root.replace(TOOLS / program)
-            target.write_text(CHROMIUM)
+            target.write_text(script)
             target.chmod(0o755)
         else:
             (root / "usr" / "bin" / program).replace(target)

@@ -13,6 +13,7 @@ _IRREGULAR: Final = {
     "POST /v1/sessions/keepalive": "renewSessions",
     "POST /v1/sessions/{session}/keepalive": "renewSession",
     "DELETE /v1/sessions/{session}": "closeSession",
+    "GET /v1/lock-history": "listLockHistory",
     "POST /v1/resources/{name}/tickets": "issueTicket",
     "DELETE /v1/resources/{name}/tickets/{ticket}": "revokeTicket",
     "POST /v1/resources/{name}/claim": "claimTicket",

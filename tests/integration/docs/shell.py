@@ -1,7 +1,7 @@
 """Run the examples of a page in a shell, one after the other.
 
 The shell is bash, and its variables exist for the whole page. `coterie` and `python` are run by
-`forker.py`.
+`forker.py`. `python3` is a child of the shell, for examples that send it a signal.
 """
 
 from __future__ import annotations
@@ -90,6 +90,7 @@ class Shell:
 
     async def __aenter__(self) -> Self:
         inherited = {key: os.environ[key] for key in ("PATH", "HOME", "LANG") if key in os.environ}
+        inherited["PATH"] = f"{Path(sys.executable).parent}:{inherited['PATH']}"
         self._process = await asyncio.create_subprocess_exec(
             "bash",
             "--norc",

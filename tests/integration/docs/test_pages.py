@@ -77,6 +77,8 @@ async def test_the_examples_of_a_page_work(
                 assert is_shown(block.text, before), told(block, block.text, before)
             elif block.is_run and block.language == "console":
                 await run_console(block, shell, place)
+            elif block.is_run and block.title:
+                (folder / block.title).write_text(place.here(block.text), encoding="utf-8")
             elif block.is_run:
                 program = folder / f"line-{block.line}.py"
                 program.write_text(place.here(block.text), encoding="utf-8")
