@@ -9,10 +9,10 @@ and there is one active connection per direction. The address of a peer is indep
 identity, so there may be a proxy.
 
 A frame consists of its length (u32), a tag of 16 bytes (keyed BLAKE2b over a frame counter and the
-payload), and the payload. A frame without payload is a ping: the dialler sends one every `ping_s`,
-and the listener confirms received bytes at the same rate. A dialler that receives nothing for
-`silence_s` closes the connection, so a peer that hangs or is unreachable is not reported as
-connected.
+payload), and the payload. A frame without payload is a ping: the dialler sends one every `ping_s`
+unless it has sent other frames, and the listener confirms received bytes at the same rate. A dialler
+that receives nothing for `silence_s` closes the connection, so a peer that hangs or is unreachable is
+not reported as connected.
 """
 
 from __future__ import annotations
@@ -770,6 +770,7 @@ class _Outbound(_Wire):
         self.peer = peer
         self.outbox: list[bytes] = []
         self._outbox_bytes = 0
+        self._sent_at_ping = 0
 
     def waiting_bytes(self) -> int:
         """Number of bytes that the socket has not accepted yet."""
@@ -784,7 +785,9 @@ class _Outbound(_Wire):
     def ping(self) -> None:
         # Tags include a counter, so frames must be sent in the order in which they were created.
         self.flush()
-        super().ping()
+        if self._sent == self._sent_at_ping:
+            super().ping()
+        self._sent_at_ping = self._sent
 
     def flush(self) -> None:
         """Write the queued frames to the socket, with few calls and copies."""
