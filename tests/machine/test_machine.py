@@ -14,7 +14,7 @@ from coterie.api.sessions import (
     SessionOpened,
     SessionRenewed,
 )
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
+from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 
@@ -84,7 +84,7 @@ def test_answers_name_their_requests() -> None:
     group = Group(Origin("n7", 3), 40, (LogRequest(41, OpenSession("x", 10)),))
     (answer,) = machine.apply(1, LogEntry(0, 0, (group,)))
     assert isinstance(answer, RequestOutcome)
-    assert answer.request == ("n7", 3, 41)
+    assert answer.request == RequestId("n7", 3, 41)
     assert answer.outcome == SessionOpened("1-x", 10, 1)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api.base import Command, Outcome, Queued
 from coterie.api.levels import LEVEL
@@ -173,12 +174,12 @@ def test_a_grant_over_the_limit_would_be_seen() -> None:
     book.hear(made)
     book.hear(one)
     with pytest.raises(AssertionError):
-        book.hear(one._replace(token=2))
+        book.hear(replace(one, token=2))
     book = Book()
-    for event in (made, one, one._replace(what="released")):
+    for event in (made, one, replace(one, what="released")):
         book.hear(event)
     with pytest.raises(KeyError):
-        book.hear(one._replace(what="lost"))
+        book.hear(replace(one, what="lost"))
 
 
 def test_a_walk_meets_what_it_should_meet() -> None:

@@ -14,6 +14,7 @@ from fractions import Fraction
 from math import ceil
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.base import (
@@ -516,7 +517,7 @@ class Model:
             self.sessions.append(session)
             return SessionOpened(session.id, session.ttl_ms, token)
         if isinstance(command, Abandon):
-            abandoned = id._replace(seq=command.seq)
+            abandoned = replace(id, seq=command.seq)
             for wait in [w for w in self.waits if w.request == abandoned]:
                 self.tell(wait, Withdrawn())
                 self.left(wait)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api.base import Command, Outcome, Queued
 from coterie.api.tickets import (
@@ -179,7 +180,7 @@ class Book:
 def test_the_book_detects_errors() -> None:
     """A second claimant, and a claim on an unknown ticket."""
     issued = Event("issued", "ticket", "seats", "1-s", 1, (("ticket", "a"),))
-    granted = issued._replace(what="granted", session="2-s", token=2)
+    granted = replace(issued, what="granted", session="2-s", token=2)
     book = Book()
     with pytest.raises(AssertionError):
         book.hear(granted)
@@ -187,7 +188,7 @@ def test_the_book_detects_errors() -> None:
     book.hear(issued)
     book.hear(granted)
     with pytest.raises(AssertionError):
-        book.hear(granted._replace(session="3-s", token=3))
+        book.hear(replace(granted, session="3-s", token=3))
 
 
 def test_the_walks_cover_every_outcome() -> None:

@@ -136,7 +136,7 @@ def _groups(requests: list[tuple[Origin, int, LogRequest]]) -> tuple[Group, ...]
 
 
 def _show(answer: RequestOutcome) -> str:
-    node, boot, seq = answer.request
+    node, boot, seq = msgspec.structs.astuple(answer.request)
     outcome = answer.outcome
     fields = " ".join(
         f"{name}={_plain(getattr(outcome, name))}" for name in outcome.__struct_fields__

@@ -272,7 +272,9 @@ class StockNode:
             return
         for answer in self.machine.apply(index, batch.decode(payload)):
             request: RequestId = answer.request
-            if request[:2] == self._origin and not isinstance(answer.outcome, Queued):
+            if (request.node, request.boot) == self._origin and not isinstance(
+                answer.outcome, Queued
+            ):
                 self._reply(request.seq, RequestAnswered(answer.outcome, index))
 
     def _dump(self) -> bytes:

@@ -64,7 +64,7 @@ class LevelNotSupported(ValueError):
 
 def at_level(values: Mapping[int, T], level: int) -> T:
     """Return the value of a rule at a level, from a table of the levels that changed it."""
-    return values[max(since for since in values if since <= level)]
+    return values[level if level in values else max(since for since in values if since < level)]
 
 
 class _Changes(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
+import msgspec
 import structlog
 
 from coterie.api.operations import BODY_BYTES_MAX
@@ -32,7 +33,7 @@ from coterie.gateway.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, W
 from coterie.http import browsers
 from coterie.http.connection import Connection
 from coterie.http.heads import BadHead, Head
-from coterie.node.pending import Reply, RequestAnswered, RequestFailed
+from coterie.node.pending import Reply, RequestAnswered
 from coterie.replication.backups import BackupInvalid
 from coterie.telemetry import logs
 
@@ -70,6 +71,7 @@ class Plan:
         cbor: respond in CBOR.
         key: the Idempotency-Key, if it is not in a KEY_LINE.
         without_body: respond to a HEAD request.
+        is_traced: report the duration of each step.
     """
 
     site: ApiHandler
@@ -86,6 +88,7 @@ class Plan:
     without_body: bool
     body_bytes_max: int
     is_cacheable: bool
+    is_traced: bool
     wants_body: bool = True
 
     @property
@@ -99,7 +102,8 @@ class Plan:
         Args:
             own: the Idempotency-Key of a KEY_LINE.
         """
-        exchange = connection.exchange = ApiExchange(self, connection)
+        kind = TracedExchange if self.is_traced else ApiExchange
+        exchange = connection.exchange = kind(self, connection)
         if len(body) > _LARGE_BYTES:
             self.site.defer(exchange, partial(exchange.start, body, own))
         else:
@@ -183,6 +187,7 @@ class ApiHandler:
             head.method == "HEAD",
             service.route.body_bytes_max,
             key is None and (authorization is None or not is_open),
+            b"coterie-trace" in head.fields,
         )
 
     def refuse(self, status: HTTPStatus, detail: str) -> bytes:
@@ -446,7 +451,7 @@ class ApiExchange:
         plan = self._plan
         service, index = plan.service, None
         try:
-            if isinstance(reply, RequestFailed):
+            if not isinstance(reply, RequestAnswered):
                 raise reply.error
             if self._request is not None:
                 response = service.view(self._request, stale_ms)
@@ -621,6 +626,33 @@ class ApiExchange:
         except Problem:
             return True
         return now.rights != before.rights
+
+
+class TracedExchange(ApiExchange):
+    """A request whose response has the duration of each step, in the header Server-Timing."""
+
+    __slots__ = ("_ends",)
+
+    def __init__(self, plan: Plan, connection: Connection):
+        super().__init__(plan, connection)
+        self._ends: dict[str, float] = {}
+
+    def _enter(self, lane: Lane) -> None:
+        self._ends["parse"] = self._context.clock()
+        super()._enter(lane)
+
+    def _on_reply(self, reply: Reply) -> None:
+        has_outcome = isinstance(reply, RequestAnswered) and reply.outcome is not None
+        ages = self._context.node.trace() if has_outcome else {}
+        now = self._context.clock()
+        self._ends |= {step: now - age for step, age in ages.items()}
+        self._ends["apply" if has_outcome else "cluster"] = now
+        super()._on_reply(reply)
+
+    def _send(self, response: Response, index: int) -> None:
+        self._ends["respond"] = self._context.clock()
+        timing = rendering.server_timing(self._started, self._ends)
+        super()._send(msgspec.structs.replace(response, fields=(*response.fields, timing)), index)
 
 
 def _path_of(target: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
@@ -33,6 +34,20 @@ def stream_head(index: int, content_type: str = "text/event-stream; charset=utf-
     # Without this header, some proxies buffer responses and delay events.
     rest = f"X-Accel-Buffering: no\r\nDate: {date()}\r\nConnection: close\r\n\r\n"
     return f"{_start(200, content_type)}{index}\r\n{rest}".encode()
+
+
+def server_timing(start: float, ends: Mapping[str, float]) -> tuple[str, str]:
+    """Return a header field with the durations of consecutive steps (W3C Server Timing).
+
+    Args:
+        start, ends: times in seconds. A step that ended before the previous one is left out.
+    """
+    metrics, before = [], start
+    for step, end in ends.items():
+        if end >= before:
+            metrics.append(f"{step};dur={(end - before) * 1000:.3f}")
+            before = end
+    return "Server-Timing", ", ".join((*metrics, f"total;dur={(before - start) * 1000:.3f}"))
 
 
 def message(

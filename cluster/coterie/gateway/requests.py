@@ -18,7 +18,7 @@ from coterie import durations
 from coterie.api.limits import NAME_BYTES_MAX, SESSION_ID_LENGTH_MAX, WAIT_MS_MAX, WALL_MS_MAX
 from coterie.api.operations import Body, Query
 from coterie.gateway.principals import ANYBODY, Principal
-from coterie.gateway.replies import Problem
+from coterie.gateway.replies import JSON, Problem
 from coterie.wire import cbor
 
 KEY_LENGTH_MAX: Final = 255
@@ -68,12 +68,9 @@ class BodyReader:
         """
         if not data:
             # Valid if every field has a default, whatever the content type is.
-            return self._json(b"{}")
-        if is_cbor(content_type):
+            data = b"{}"
+        elif content_type != JSON and is_cbor(content_type):
             return self._cbor(data)
-        return self._json(data)
-
-    def _json(self, data: bytes) -> Body:
         try:
             return self._decoder.decode(data)
         except msgspec.ValidationError as error:

@@ -314,9 +314,9 @@ class Connection(asyncio.Protocol):
         self.exchange = None
         if self._answered is not None:
             self._settle()
-        if self._is_ending:
+        if self._is_ending or self._transport is None:
             return
-        self._stream.write(data)
+        self._transport.write(data)
         if not self.is_writing_held:
             shared.limits.end(self)
         if is_last or self.is_last:
@@ -423,9 +423,8 @@ class Connection(asyncio.Protocol):
     def _read(self, data: bytes) -> None:
         """Read the request at the start of `data`."""
         shared = self._shared
-        if data.startswith((b"\r", b"\n")):
-            # RFC 9112, section 2.2: empty lines before a request are ignored.
-            data = data.lstrip(b"\r\n")
+        # RFC 9112, section 2.2: empty lines before a request are ignored.
+        data = data.lstrip(b"\r\n")
         end, at = shared.heads.find(data, self._searched)
         self._searched = 0
         if end < 0:

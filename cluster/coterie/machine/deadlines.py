@@ -71,7 +71,7 @@ class Deadlines:
 
     def next_ms(self) -> int | None:
         """Return the earliest deadline; None if no timer is armed."""
-        return self._heap[0][0] if self._settle() else None
+        return self._heap[0][0] if self._heap and self._settle() else None
 
     def pop_due(self, now_ms: int) -> tuple[int, Timed] | None:
         """Disarm and return (kind, target) of the first deadline that is due, if any."""

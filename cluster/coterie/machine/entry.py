@@ -16,7 +16,7 @@ class Origin(NamedTuple):
     boot: int
 
 
-class RequestId(NamedTuple):
+class RequestId(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     """Id of a request in the cluster. Repeats have the same id, and take effect once."""
 
     node: str

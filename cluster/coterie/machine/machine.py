@@ -248,7 +248,7 @@ class Machine:
     def answer(self, request: RequestId) -> Outcome | None:
         """Return the outcome of a request, if it is still stored; Queued while it waits."""
         known = self.requests.answer(request)
-        return self.core.queued(known) if isinstance(known, Parked) else known
+        return self.core.queued(known) if type(known) is Parked else known
 
     def is_closing(self, outcome: Outcome) -> bool:
         """Return whether an outcome reports the close of a session that is still ending."""
@@ -361,7 +361,7 @@ class Machine:
                 return _VOID
             known = self._first_answer(request_id, request)
             memory.by_seq[request.seq] = known
-        return self.core.queued(known) if isinstance(known, Parked) else known
+        return self.core.queued(known) if type(known) is Parked else known
 
     def _first_answer(self, request_id: RequestId, request: LogRequest) -> Outcome | Parked:
         command, key = request.command, request.key
@@ -375,7 +375,7 @@ class Machine:
                 return KeyReused(key)
         if answer is None:
             answer = self._handlers[type(command)](command, request_id)
-            if isinstance(answer, Parked):
+            if type(answer) is Parked:
                 answer.key, answer.fingerprint = key, request.fingerprint
                 self.requests.hold_key(answer)
             elif key is not None:
@@ -387,7 +387,7 @@ class Machine:
                     self.index,
                     level=self.core.level,
                 )
-        if isinstance(answer, Parked):
+        if type(answer) is Parked:
             answer.requests[request_id] = None
         return answer
 
@@ -440,9 +440,9 @@ class Machine:
 
     def _abandon(self, command: Abandon, request_id: RequestId) -> Outcome:
         memory = self.requests.origins[request_id.node]
-        abandoned = request_id._replace(seq=command.seq)
+        abandoned = RequestId(request_id.node, request_id.boot, command.seq)
         known = memory.by_seq.get(command.seq)
-        if isinstance(known, Parked):
+        if type(known) is Parked:
             self.requests.store(abandoned, _WITHDRAWN, self.index)
             self.core.answers.append(RequestOutcome(abandoned, _WITHDRAWN))
             self.core.withdraw(abandoned, known)

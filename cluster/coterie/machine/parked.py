@@ -15,7 +15,7 @@ from bisect import insort
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import ClassVar, NamedTuple, TypeAlias, TypeVar
+from typing import ClassVar, NamedTuple, TypeAlias, TypeVar, final
 
 from coterie.api import limits
 from coterie.machine.entry import RequestId
@@ -77,6 +77,7 @@ def put_in_order(places: dict[int, P], place: P) -> None:
             places[arrival] = places.pop(arrival)
 
 
+@final
 @dataclass(slots=True, eq=False)
 class Parked:
     """One wait. The requests that share it get the same outcome.
@@ -149,6 +150,8 @@ class KeptPositions:
 
     def forget_old(self, now_ms: int) -> None:
         """Drop expired positions, at most a fixed number per log entry."""
+        if not self._by_arrival:
+            return
         for _ in range(limits.LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX):
             oldest = next(iter(self._by_arrival.values()), None)
             if oldest is None or oldest.until_ms > now_ms:

@@ -18,10 +18,11 @@ Source: Ongaro's thesis 6.3 (linearizable semantics); Lee et al., RIFL (2015).
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Iterable
 from heapq import heapify, heappop, heappush, heapreplace
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -59,7 +60,7 @@ class OriginOutcomes:
         return any(isinstance(answer, Parked) for answer in self.by_seq.values())
 
 
-class Key(NamedTuple):
+class Key(msgspec.Struct, frozen=True, gc=False):
     """Outcome of the first request with an Idempotency-Key, with its time and log position."""
 
     text: str
@@ -138,7 +139,7 @@ class RequestMemory:
         self.key_bytes = 0
         self._waiting_keys: dict[str, Parked] = {}
         # Oldest first, and with some that have been dropped.
-        self._by_principal: dict[str, deque[Key]] = {}
+        self._by_principal: defaultdict[str, deque[Key]] = defaultdict(deque)
         self._counts = Amounts()
         self._bytes = Amounts()
 
@@ -258,7 +259,7 @@ class RequestMemory:
         principal = _principal_of(settled.text)
         self.keys[settled.text] = settled
         self.key_bytes += settled.size
-        self._by_principal.setdefault(principal, deque()).append(settled)
+        self._by_principal[principal].append(settled)
         self._counts.change(principal, 1)
         self._bytes.change(principal, settled.size)
 
@@ -306,13 +307,12 @@ def _acknowledge(answers: OriginOutcomes, ack: int) -> None:
     The cost is limited by the number of stored outcomes, however far `ack` jumps.
     """
     by_seq = answers.by_seq
-    if ack - answers.ack <= len(by_seq):
-        below = [seq for seq in range(answers.ack, ack) if seq in by_seq]
-    else:
+    below: Iterable[int] = range(answers.ack, ack)
+    if ack - answers.ack > len(by_seq):
         below = [seq for seq in by_seq if seq < ack]
     answers.ack = ack
     for seq in below:
-        if seq not in answers.unheard and not isinstance(by_seq[seq], Parked):
+        if seq in by_seq and seq not in answers.unheard and type(by_seq[seq]) is not Parked:
             del by_seq[seq]
 
 

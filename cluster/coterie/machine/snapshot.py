@@ -236,7 +236,7 @@ def _left(core: Core) -> Weighed:
 def _asked(core: Core) -> Weighed:
     for parked in _parked(core):
         for request_id in parked.requests:
-            yield 1, [parked.order, *request_id]
+            yield 1, [parked.order, *msgspec.structs.astuple(request_id)]
 
 
 def _origins(core: Core) -> Weighed:

@@ -19,5 +19,5 @@ class Tokens:
 
     def next(self) -> int:
         """Return a new token."""
-        self.last = max(self.last + 1, self.index)
+        self.last = self.index if self.last < self.index else self.last + 1
         return self.last

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import cast
@@ -194,6 +195,9 @@ class Node:
         self._reported = (-math.inf, 0)
         self._current_at = -math.inf
         self._leader_since = now
+        # For traces: when the last entry was applied, and (last index, start, end) of the latest syncs.
+        self._committed_at = now
+        self._syncs: deque[tuple[int, float, float]] = deque(maxlen=16)
         journal = Journal.open(
             disk,
             segment_bytes=settings.segment_bytes,
@@ -446,6 +450,17 @@ class Node:
         self._listeners[callback] = None
         return lambda: self._listeners.pop(callback, None)
 
+    def trace(self) -> dict[str, float]:
+        """Return the steps of the entry that is being applied; see `NodeApi`."""
+        steps = {}
+        for index, began, ended in self._syncs:
+            if index >= self.machine.index:
+                steps = {"append": began, "sync": ended}
+                break
+        steps["commit"] = self._committed_at
+        now = self._clock()
+        return {step: now - ended for step, ended in steps.items()}
+
     def now_ms(self) -> int:
         """Return the estimated cluster time in ms; only for remaining times in reads."""
         return max(self.machine.now_ms, self._cluster_clock.guess_ms(self._clock()))
@@ -641,6 +656,7 @@ class Node:
         began = self._clock()
         self.engine.wait_for_disk()
         seconds = self._clock() - began
+        self._syncs.append((self.engine.last_index, began, began + seconds))
         self.counters.syncs += 1
         self.counters.sync_seconds += seconds
         return seconds
@@ -675,6 +691,7 @@ class Node:
 
     def apply(self, index: int, payload: bytes) -> None:
         """Apply a committed entry, and respond to the requests of this node in it."""
+        self._committed_at = self._clock()
         entry = batch.decode(payload, self._codec)
         answers = self.machine.apply(index, entry)
         self._codec = commands.at(self.machine.level)
@@ -683,19 +700,19 @@ class Node:
             self._digests.note(index, self.machine.digest)
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(answers)
-        self._cluster_clock.see(self._clock(), self.machine.now_ms)
+        self._cluster_clock.see(self._committed_at, self.machine.now_ms)
         if self._closing:
             closing, self._closing = self._closing, {}
             for seq, closed in closing.items():
                 self._on_outcome(seq, closed, index)
         node, boot = self._origin
         for answer in answers:
-            request_node, request_boot, seq = answer.request
-            if request_node == node:
-                if request_boot == boot:
-                    self._on_outcome(seq, answer.outcome, index)
-            elif self._cluster_clock.leads:
-                self.engine.notices.hurry(request_node)
+            request = answer.request
+            if request.node != node:
+                if self._cluster_clock.leads:
+                    self.engine.notices.hurry(request.node)
+            elif request.boot == boot:
+                self._on_outcome(request.seq, answer.outcome, index)
 
     def skip(self, index: int) -> None:
         """Apply the first entry of a new leader, which is empty."""
@@ -1401,7 +1418,8 @@ class Node:
         engine = self.engine
         if engine.tick_wanted or self._inbox:
             return 0.0
-        delay = max(min(self._tick_at, self._status_at) - now, 0.0)
+        # The status may be a little late, so that it is sent together with a heartbeat.
+        delay = max(min(self._tick_at, self._status_at + self.settings.sweep_every) - now, 0.0)
         if self._cluster_clock.leads and engine.can_take_entry:
             if self._batcher or self._fresh:
                 return 0.0
