@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from email.utils import formatdate
 from functools import lru_cache
@@ -9,7 +10,7 @@ from functools import lru_cache
 
 def date() -> str:
     """Return the current time, as in `Sun, 06 Nov 1994 08:49:37 GMT`."""
-    return _date(int(time.time()))
+    return _date(math.floor(time.time()))
 
 
 @lru_cache(maxsize=1)

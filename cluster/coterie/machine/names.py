@@ -24,9 +24,10 @@ class Names:
     release.
     """
 
-    __slots__ = ("_sorted", "_unused")
+    __slots__ = ("_count", "_sorted", "_unused")
 
     def __init__(self) -> None:
+        self._count = 0
         self._sorted = SortedList()
         self._unused: dict[str, None] = {}
 
@@ -34,7 +35,7 @@ class Names:
         return self.irange()
 
     def __len__(self) -> int:
-        return len(self._sorted) - len(self._unused)
+        return self._count
 
     def __contains__(self, name: str) -> bool:
         return name not in self._unused and name in self._sorted
@@ -64,6 +65,7 @@ class Names:
 
     def add(self, name: str) -> None:
         """Add a name that is not present."""
+        self._count += 1
         unused = self._unused
         if name in unused:
             del unused[name]
@@ -75,7 +77,8 @@ class Names:
                 self._sorted.remove(unused.popitem()[0])
 
     def remove(self, name: str) -> None:
-        """Remove a name."""
+        """Remove a name that is present."""
+        self._count -= 1
         self._unused[name] = None
 
 

@@ -108,10 +108,8 @@ class Codec:
                 elif kind is bool:
                     parts.append(b"\xf5" if value else b"\xf4")
                 elif kind is int and 0 <= value < 2**32:
-                    if value < 24:
+                    if value < 256:
                         parts.append(_SMALL[value])
-                    elif value < 256:
-                        parts.append(_U8(0x18, value))
                     elif value < 65536:
                         parts.append(_U16(0x19, value))
                     else:
@@ -255,9 +253,8 @@ _SHORTER = {
 """The first bytes of a command without its last field, if this one was added later."""
 
 _fields_of = msgspec.structs.astuple
-_SMALL = [bytes([number]) for number in range(24)]
+_SMALL = [cbor.encode(number) for number in range(256)]
 _TEXT_HEADS = [bytes([0x60 + n] if n < 24 else [0x78, n]) for n in range(256)]
 _LONG_TEXT = struct.Struct(">BI").pack
-_U8 = struct.Struct(">BB").pack
 _U16 = struct.Struct(">BH").pack
 _U32 = struct.Struct(">BI").pack

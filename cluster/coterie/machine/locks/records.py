@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import ClassVar, TypeAlias
 
+import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.locks import GrantEnd, LockGranted, LockHeld
@@ -20,8 +21,7 @@ from coterie.machine.sessions import Session
 KIND = "lock"
 
 
-@dataclass(slots=True, eq=False)
-class LockGrant:
+class LockGrant(msgspec.Struct, eq=False, gc=False):
     """A session holds a lock. `wall_ms` is the time of the grant; 0 if it comes from a snapshot."""
 
     session: str
@@ -81,8 +81,7 @@ Wants: TypeAlias = tuple[tuple[str, bool], ...]
 """(name, shared), sorted by name, each name once."""
 
 
-@dataclass(slots=True, eq=False)
-class Lock:
+class Lock(msgspec.Struct, eq=False):
     """A lock with holders or waiters.
 
     Attributes:
@@ -94,8 +93,8 @@ class Lock:
     """
 
     name: str
-    holders: dict[int, LockGrant] = field(default_factory=dict)
-    queue: list[tuple[int, int, LockEntry]] = field(default_factory=list)
+    holders: dict[int, LockGrant] = msgspec.field(default_factory=dict)
+    queue: list[tuple[int, int, LockEntry]] = msgspec.field(default_factory=list)
     places: dict[str, LockQueueEntry] | None = None
     multis: dict[str, dict[int, MultiLockWait]] | None = None
 
