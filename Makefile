@@ -133,6 +133,10 @@ docs: $(READY) ## build the documentation into site/, without a network
 	@$(MKDOCS) build --strict --config-file docs/mkdocs.yml
 	@echo "file://$(CURDIR)/site/index.html"
 
+.PHONY: pictures
+pictures: programs ## take the pictures of the dashboard for the documentation, from a real cluster
+	@$(BIN)/python -m tests.dashboard.pictures
+
 .PHONY: docs-serve
 docs-serve: $(READY) ## show the documentation at http://127.0.0.1:8000, anew at every change; Ctrl-C ends it
 	@$(MKDOCS) serve --config-file docs/mkdocs.yml --dev-addr 127.0.0.1:8000
@@ -143,6 +147,10 @@ docs-serve: $(READY) ## show the documentation at http://127.0.0.1:8000, anew at
 format: $(READY) ## let ruff format and fix what it can
 	@$(BIN)/ruff check --fix-only .
 	@$(BIN)/ruff format .
+
+.PHONY: dashboard
+dashboard: $(READY) ## format the dashboard, update its libraries and check its types (needs npm)
+	@$(BIN)/python -m tests.dashboard.tools
 
 LOCK := uv pip compile --quiet --universal --generate-hashes --no-emit-index-url \
 	--no-emit-find-links --no-annotate --no-header

@@ -103,6 +103,7 @@ nav:
   - Getting started:
       - Overview: index.md
       - quickstart.md
+      - dashboard.md
       - choosing.md
       - tutorial.md
       - troubleshooting.md

@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.gateway.dashboard import FOLDER
+
 ROOT = Path(__file__).parents[1]
 OLDEST_PIP = Path(sys.prefix) / "oldest-pip"
 
@@ -134,6 +136,8 @@ def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     (wheel,) = (tmp_path / "dist").glob("coterie-*.whl")
     with zipfile.ZipFile(wheel) as packed:
         tops = {name.partition("/")[0] for name in packed.namelist()}
+        dashboard = {f"coterie/{file.relative_to(FOLDER.parent)}" for file in FOLDER.rglob("*.*")}
+        assert dashboard <= set(packed.namelist())
     assert sorted(top for top in tops if not top.endswith(".dist-info")) == ["coterie"]
 
     venv.create(tmp_path / "env", symlinks=True)

@@ -24,7 +24,20 @@ TABS = ("Python (sync)", "Python (asyncio)", "curl", "CLI")
 CONFIG = yaml.safe_load((DOCS / "mkdocs.yml").read_text(encoding="utf-8"))
 
 # Languages that are not executed. Shell commands are `console`, which is.
-SHOWN = {"", "text", "toml", "ini", "yaml", "json", "sql", "html", "dockerfile", "crontab", "go"}
+SHOWN = {
+    "",
+    "text",
+    "toml",
+    "ini",
+    "nginx",
+    "yaml",
+    "json",
+    "sql",
+    "html",
+    "dockerfile",
+    "crontab",
+    "go",
+}
 
 # Number of blocks per page that are not executed, with the reason.
 NOT_RUN = {

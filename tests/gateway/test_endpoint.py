@@ -17,7 +17,7 @@ from tests.gateway.conftest import Api, MakeApi, until
 
 async def test_an_unknown_path_is_404(api: Api) -> None:
     """With a problem document and a hint."""
-    for path in ("/", "/v2/locks", "/v1/locks/a/b/acquire", "/v1/locks//", "/v1//locks"):
+    for path in ("/v2/locks", "/v1/locks/a/b/acquire", "/v1/locks//", "/v1//locks"):
         got = await api.get(path)
         assert (got.status, got.code) == (404, "not_found"), path
         assert got.headers["Content-Type"] == "application/problem+json"

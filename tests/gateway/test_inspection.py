@@ -13,7 +13,7 @@ from coterie.api.locks import AcquireLock, AcquireLocks
 from coterie.gateway import paging
 from coterie.gateway.principals import Principals, root_token
 from coterie.machine import explain
-from coterie.machine.locks import history
+from coterie.machine.locks import history, queries
 from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode
 from coterie.wire import snapshot
@@ -142,7 +142,7 @@ async def test_who_held_a_lock_when(api: Api) -> None:
         START_MS + 600_000,
         START_MS + 960_000,
     )
-    assert len((await api.get("/v1/lock-history")).body["grants"]) == 5
+    assert len((await api.get("/v1/lock-history")).body["grants"]) == 6
 
     await api.advance(5_000)
     await api.open()
@@ -164,6 +164,13 @@ async def test_a_busy_lock_does_not_displace_long_grants(
     body = (await api.get("/v1/lock-history")).body
     assert [one["name"] for one in body["grants"]] == ["busy", "busy", "busy", "nightly"]
     assert [one["since_ms"] for one in body["complete"]] == [START_MS + 1_030, 0, 0]
+
+
+async def test_the_history_limits_current_grants(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "_CURRENT_MAX", 2)
+    await _want(api, await api.open(), "a", "b1", "b2")
+    assert (await api.get("/v1/lock-history")).body["more_held"]
+    assert "more_held" not in (await api.get("/v1/lock-history?prefix=b")).body
 
 
 async def test_deadlocks_are_found_beside_a_long_queue(

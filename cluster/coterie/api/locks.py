@@ -335,11 +335,15 @@ class HistoryCoverage(msgspec.Struct, frozen=True):
 
 
 class LockHistory(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Grants that this node still has, newest first; pass `next` as `after` to get the next page."""
+    """Grants that this node still has, newest first; pass `next` as `after` to get the next page.
+
+    `more_held`: more than 5,000 grants are current, and the others are left out; use a longer prefix.
+    """
 
     grants: list[GrantPeriod]
     complete: list[HistoryCoverage]
     next: str | None = None
+    more_held: bool = False
 
 
 def _parse_order(text: str) -> str:
@@ -442,6 +446,6 @@ OPERATIONS = (
         "GET /v1/lock-history",
         LockHistory,
         query=(PREFIX, *_HISTORY),
-        summary="List the ended grants of all locks, newest first.",
+        summary="List the current and earlier holders of all locks, newest first.",
     ),
 )

@@ -38,6 +38,7 @@ Try, at any node:
   curl -s LAST/v1/locks/orders/acquire -d "{\"session\": \"$S\"}"
   STATUS
 
+Dashboard: FIRST/
 Ctrl-C stops all nodes."""
 
 READY_WITHIN_S = 60.0

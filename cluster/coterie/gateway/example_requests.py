@@ -62,7 +62,7 @@ _LOCKS: Final = (
         {"session": "<worker>", "token": "<lock>"},
     ),
     ExampleRequest("who held the lock?", "GET /v1/locks/orders/history?limit=1"),
-    ExampleRequest("list ended grants by prefix", "GET /v1/lock-history?prefix=ord&limit=1"),
+    ExampleRequest("list grants by prefix", "GET /v1/lock-history?prefix=ord&limit=1"),
     ExampleRequest("watch a lock", "GET /v1/watch?path=/locks/orders&after=1", streams=True),
     ExampleRequest(
         "poll the events of all locks",

@@ -251,7 +251,7 @@ def _advice(want: Want, holders: list[BlockerView], ahead: list[BlockerView], wh
         parts.append(f"{who}{others} must {verb}")
     before = len(ahead) if want.shown_all else want.position - 1
     if before:
-        parts.append(f"{before} earlier waiters must be served or leave")
+        parts.append(f"{before} earlier waiter{'s' * (before > 1)} must be served or leave")
     text = f"to get {thing}: {', and '.join(parts)}"
     if want.free_in_ms is not None and holders:
         text += (

@@ -99,16 +99,15 @@ def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
 
 def show_history(context: ReadContext, request: ParsedRequest) -> LockHistory:
     """Return a page of the grants of the lock in the path, or of all locks."""
-    machine, query, limit = context.machine, request.query, request.query["limit"]
+    machine, query = context.machine, request.query
     names = check_name(request.path["name"], "name") if request.path else _prefixes(request)
     from_ms = 0 if query["since"] is None else wall_ms(query["since"], "since")
     to_ms = limits.WALL_MS_MAX if query["until"] is None else wall_ms(query["until"], "until")
     below = machine.tokens.last + 1 if query["after"] is None else query["after"]
-    grants = machine.locks.queries.grants(names, from_ms, to_ms, below, limit + 1)
-    if not _reads_sessions(request):
-        grants = [replace(grant, session_name=None) for grant in grants]
-    following = str(grants[limit - 1].token) if len(grants) > limit else None
-    return LockHistory(grants[:limit], machine.locks.queries.coverage(), following)
+    page = machine.locks.queries.grants(names, from_ms, to_ms, below, query["limit"])
+    if _reads_sessions(request):
+        return page
+    return replace(page, grants=[replace(grant, session_name=None) for grant in page.grants])
 
 
 def _in_order(context: ReadContext, request: ParsedRequest) -> Iterator[tuple[str, Lock | None]]:

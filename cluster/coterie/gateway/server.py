@@ -13,7 +13,7 @@ import structlog
 
 from coterie import __version__
 from coterie.api.primitives import PRIMITIVES
-from coterie.gateway import batch, cluster, explain, health, metric_values, watch
+from coterie.gateway import batch, cluster, dashboard, explain, health, metric_values, watch
 from coterie.gateway.admission import Admission
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.exchange import KEY_LINE, ApiHandler
@@ -229,7 +229,9 @@ class Gateway:
 
     def _services(self, context: Context) -> list[RouteHandler]:
         others = health.routes(self._metrics, context.clock, self._routes, __version__)
-        return [RouteHandler(route, context) for route in (*self._routes, *others)]
+        return [
+            RouteHandler(route, context) for route in (*self._routes, *others, *dashboard.ROUTES)
+        ]
 
 
 def _connections_max(wanted: int) -> int:

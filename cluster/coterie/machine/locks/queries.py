@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from operator import itemgetter
 
 from coterie.api.limits import WALL_MS_MAX
-from coterie.api.locks import GrantPeriod, HistoryCoverage, mode_of
+from coterie.api.locks import GrantPeriod, LockHistory, mode_of
 from coterie.machine.core import Core
 from coterie.machine.locks.history import Row
 from coterie.machine.locks.records import Lock, LockTable
 from coterie.machine.names import page
+
+_CURRENT_MAX = 5_000
 
 
 class LockQueries:
@@ -44,34 +47,38 @@ class LockQueries:
 
     def grants(
         self, names: str | tuple[str, ...], from_ms: int, to_ms: int, below: int, limit: int
-    ) -> list[GrantPeriod]:
-        """Return the grants that overlap a period of wall time, newest first.
+    ) -> LockHistory:
+        """Return a page of the grants that overlap a period of wall time, newest first.
 
         Args:
-            names: one name, or prefixes. Only for one name, current grants are included.
+            names: one name, or prefixes.
             below: only smaller tokens.
         """
         # A row starts with token, name, start and end.
         history = self._table.history
         if isinstance(names, str):
             rows = [row for row in history if row[1] == names]
-            rows += self._current(names)
+            locks: Iterator[Lock] = filter(None, [self._table.by_name.get(names)])
         else:
             rows = [row for row in history if row[1].startswith(names)]
+            locks = self.by_name(names, None)
+        current = self._current(locks)
+        rows += islice(current, _CURRENT_MAX)
         rows = [row for row in rows if row[0] < below and row[2] <= to_ms and row[3] >= from_ms]
         rows.sort(key=itemgetter(0), reverse=True)
-        return [_period(row) for row in rows[:limit]]
+        return LockHistory(
+            grants=[_period(row) for row in rows[:limit]],
+            complete=history.coverage(),
+            next=str(rows[limit - 1][0]) if len(rows) > limit else None,
+            more_held=next(current, None) is not None,
+        )
 
-    def coverage(self) -> list[HistoryCoverage]:
-        """Return since when the history is complete."""
-        return self._table.history.coverage()
-
-    def _current(self, name: str) -> Iterator[Row]:
-        lock = self._table.by_name.get(name)
-        for grant in () if lock is None else lock.holders.values():
-            session = self._core.sessions.owner(grant.session)
-            assert session is not None, "the holder of a lock has ended"
-            yield self._table.row(name, grant, session, WALL_MS_MAX, None)
+    def _current(self, locks: Iterator[Lock]) -> Iterator[Row]:
+        for lock in locks:
+            for grant in lock.holders.values():
+                session = self._core.sessions.owner(grant.session)
+                assert session is not None, "the holder of a lock has ended"
+                yield self._table.row(lock.name, grant, session, WALL_MS_MAX, None)
 
 
 def _period(row: Row) -> GrantPeriod:

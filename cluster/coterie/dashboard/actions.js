@@ -1,0 +1,102 @@
+// Buttons that change the cluster. Each asks once, and names what will happen.
+
+import { h, render } from "preact";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Problem, pathOf, request } from "./api.js";
+import { sentence } from "./format.js";
+import { identity, may } from "./rights.js";
+import { code, html, notice } from "./ui.js";
+
+/** @import { ComponentChildren as Content } from "preact" */
+/** @typedef {(call: string, params: import("./api.js").Params, body?: object) => Promise<any>} Send */
+/**
+ * @typedef {object} Action
+ * @property {string} label Text of the button.
+ * @property {string} question
+ * @property {string | (() => Promise<Content>)} effect What will happen.
+ * @property {string[]} needs Rights.
+ * @property {boolean} [isDangerous] It cannot be undone.
+ * @property {(send: Send) => Promise<string>} run Returns the message for the user.
+ */
+
+const TOAST_MS = 6_000;
+const holder = /** @type {HTMLElement} */ (document.getElementById("dialog"));
+const toast = /** @type {HTMLElement} */ (document.getElementById("toast"));
+
+/**
+ * Return the button of an action. Without the rights, it only explains them.
+ * @param {Action} action
+ */
+export function button(action) {
+  const missing = action.needs.find((need) => !may(need));
+  // The dialog is outside the page, so an update cannot change the action that the user confirms.
+  const ask = () => {
+    const id = crypto.getRandomValues(new Uint32Array(4)).join("-");
+    render(h(Confirmation, { key: id, id, action, missing }), holder);
+  };
+  return html`<button class=${missing ? "locked" : action.isDangerous ? "danger" : ""} aria-haspopup="dialog"
+    title=${missing ? `Needs the right “${missing}”` : action.question} onClick=${ask}>${action.label}</button>`;
+}
+
+/** @param {{id: string, action: Action, missing?: string}} props `id` is the Idempotency-Key. */
+function Confirmation({ id, action, missing }) {
+  const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  const [effect, setEffect] = useState(/** @type {Content} */ (null));
+  const [error, setError] = useState("");
+  const [isBusy, setBusy] = useState(false);
+  const close = () => dialog.current?.close();
+
+  useLayoutEffect(() => {
+    dialog.current?.showModal();
+    if (missing)
+      setEffect(
+        html`<p>${identity.principal} may not do this. It needs a role with the right ${code(missing)}.</p>`,
+      );
+    else if (typeof action.effect === "string") setEffect(html`<p>${action.effect}</p>`);
+    else action.effect().then(setEffect, (error) => setError(sentence(error.message)));
+  }, []);
+
+  /** @type {Send} */
+  async function send(call, params, body) {
+    const [method, template] = call.split(" ");
+    const headers = { "Content-Type": "application/json", "Idempotency-Key": id };
+    const response = await request(pathOf(template, params), { method, headers, body: JSON.stringify(body) });
+    return response.status === 204 ? null : response.json();
+  }
+
+  async function confirm() {
+    setBusy(true);
+    toast.replaceChildren();
+    try {
+      const message = await action.run(send);
+      close();
+      announce(message);
+    } catch (error) {
+      const doubt =
+        error instanceof Problem && error.isDefinite ? "" : " It may have happened. It is safe to try again.";
+      const message = sentence(/** @type {Error} */ (error).message) + doubt;
+      if (dialog.current?.open) setError(message);
+      else announce(message);
+    }
+    setBusy(false);
+    dispatchEvent(new Event("refresh"));
+  }
+
+  return html`
+    <dialog ref=${dialog} aria-labelledby="question" aria-describedby="effect">
+      <h2 id="question">${action.question}</h2>
+      <div id="effect">${effect}</div>
+      ${error && notice("bad", error)}
+      <div class="tools">
+        <button autofocus onClick=${close}>Back</button>
+        <button class="primary ${action.isDangerous ? "danger" : ""}" onClick=${confirm}
+          disabled=${Boolean(missing) || !effect || isBusy}>${action.label}</button>
+      </div>
+    </dialog>`;
+}
+
+/** @param {string} message */
+function announce(message) {
+  toast.textContent = message;
+  toast.animate({ opacity: [1, 1, 0], offset: [0, 0.95] }, TOAST_MS);
+}

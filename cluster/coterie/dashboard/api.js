@@ -1,0 +1,132 @@
+// Requests to the node that served this page. The types in `Api` come from its OpenAPI document.
+
+/** @typedef {Record<string, string | number | boolean | null | undefined>} Params */
+
+export const PAGE_SIZE = 50;
+const SEARCH_REQUESTS_MAX = 25;
+const READ_TIMEOUT_MS = 10_000;
+const TOKEN_KEY = `coterie-token ${location.pathname}`;
+
+/** A failed request. `status` is 0 if there was no response. */
+export class Problem extends Error {
+  /**
+   * @param {number} status
+   * @param {string} detail
+   * @param {boolean} isDefinite The request certainly had no effect.
+   */
+  constructor(status, detail, isDefinite = true) {
+    super(detail);
+    this.status = status;
+    this.isDefinite = isDefinite;
+  }
+}
+
+/** The access token. The browser keeps it until the tab is closed. */
+export const token = {
+  get: () => sessionStorage.getItem(TOKEN_KEY),
+  set: (/** @type {string} */ value) => sessionStorage.setItem(TOKEN_KEY, value),
+  clear: () => sessionStorage.removeItem(TOKEN_KEY),
+};
+
+/**
+ * Return a path with its names in braces filled in. The other parameters are the query.
+ * @param {string} template
+ * @param {Params} params
+ */
+export function pathOf(template, params) {
+  const query = new URLSearchParams();
+  let path = template;
+  for (const [key, value] of Object.entries(params)) {
+    if (!template.includes(`{${key}}`)) {
+      if (value != null && value !== "") query.set(key, String(value));
+    } else if (value === "." || value === "..") {
+      // Browsers resolve these segments, even if they are encoded, and would request another object.
+      throw new Problem(400, `a browser cannot request the name "${value}"; use the command line`);
+    } else {
+      path = path.replace(`{${key}}`, encodeURIComponent(value ?? ""));
+    }
+  }
+  return query.size ? `${path}?${query}` : path;
+}
+
+/**
+ * Send a request, and return its response if it was successful.
+ * @param {string} path
+ * @param {RequestInit} init
+ * @throws {Problem}
+ */
+export async function request(path, init = {}) {
+  const headers = new Headers(init.headers);
+  if (token.get()) headers.set("Authorization", `Bearer ${token.get()}`);
+  const response = await fetch(`.${path}`, { ...init, headers }).catch(() => {
+    throw new Problem(0, "this node does not respond", false);
+  });
+  if (response.ok) return response;
+  // The error page of a proxy is not a problem document.
+  const { detail, definite } = await response.json().catch(() => ({}));
+  const fallback = `the request failed with HTTP status ${response.status}`;
+  throw new Problem(response.status, detail ?? fallback, definite === true);
+}
+
+/**
+ * Not yet in the types of TypeScript, nor in older browsers.
+ * @type {((text: string) => unknown) | undefined}
+ */
+export const rawJSON = Reflect.get(JSON, "rawJSON");
+
+/**
+ * Keep the numbers of a payload as they are written; JavaScript would round a 64-bit id.
+ * @param {string} _key
+ * @param {unknown} value
+ * @param {{source: string}} [context]
+ */
+export function exactNumbers(_key, value, context) {
+  const differs = typeof value === "number" && context && String(value) !== context.source;
+  return differs && rawJSON ? rawJSON(context.source) : value;
+}
+
+/** The reads of one update. They use the state of this node, so they work without a leader. */
+export class Reader {
+  /** Log position of the oldest response. */
+  index = Infinity;
+
+  /** @param {AbortSignal} signal */
+  constructor(signal) {
+    this.signal = signal;
+  }
+
+  /**
+   * @template {keyof Api.Reads} P
+   * @param {P} template
+   * @param {Params} params
+   * @returns {Promise<Api.Reads[P]>}
+   */
+  async get(template, params = {}) {
+    const signal = AbortSignal.any([this.signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+    const response = await request(pathOf(template, { ...params, consistency: "stale" }), { signal });
+    this.index = Math.min(this.index, Number(response.headers.get("Coterie-Index")));
+    // The cluster has fractions of its own, and no payloads.
+    return JSON.parse(await response.text(), template === "/v1/cluster" ? undefined : exactNumbers);
+  }
+
+  /**
+   * Return one screen of a list. The node limits the work of a search, so this can take several requests.
+   * @template {keyof Api.Reads} P
+   * @template T
+   * @param {P} template
+   * @param {Params} params
+   * @param {(page: Api.Reads[P]) => T[]} rowsOf
+   */
+  async list(template, params, rowsOf) {
+    /** @type {T[]} */
+    const rows = [];
+    let after = params.after;
+    for (let count = 0; count < SEARCH_REQUESTS_MAX; count++) {
+      const page = await this.get(template, { ...params, after, limit: PAGE_SIZE - rows.length });
+      rows.push(...rowsOf(page));
+      after = /** @type {{next?: string}} */ (page).next;
+      if (!after || !params.search || rows.length === PAGE_SIZE) break;
+    }
+    return { rows, next: after };
+  }
+}

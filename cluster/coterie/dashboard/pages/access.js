@@ -1,0 +1,95 @@
+// Tokens, roles and quotas.
+
+import { button } from "../actions.js";
+import { number } from "../format.js";
+import { identity } from "../rights.js";
+import {
+  badge,
+  code,
+  filter,
+  heading,
+  hint,
+  meter,
+  moment,
+  nothing,
+  notice,
+  pageTabs,
+  pager,
+  table,
+} from "../ui.js";
+
+/** @import { Page } from "../route.js" */
+
+/** @type {Page} */
+export async function tokens(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/tokens", { prefix, after }, (page) => page.tokens);
+  return [
+    top("Tokens"),
+    table(rows, (row) => row.id, {
+      Token: (row) => row.id,
+      Principal: (row) => row.principal,
+      Roles: (row) => row.roles.map((role) => [badge(role), " "]),
+      Expires: (row) => (row.expires_ms ? moment(row.expires_ms) : "never"),
+      Actions: revoke,
+    }) ?? nothing("tokens", "coterie tokens create alice --role reader"),
+    pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function roles(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/roles", { prefix, after }, (page) => page.roles);
+  return [
+    top("Roles"),
+    table(rows, (row) => row.role, { Role: (row) => row.role, Rights: (row) => listed(row.rights) }) ??
+      nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
+    pager(next),
+    hint("The roles admin and reader always exist."),
+  ];
+}
+
+/** @type {Page} */
+export async function quotas(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/quotas", { prefix, after }, (page) => page.quotas);
+  return [
+    top("Quotas"),
+    table(rows, (row) => row.objects, {
+      Objects: (row) => row.objects,
+      Used: ({ used, limit }) => meter(used / (limit || 1), `${number(used)} of ${number(limit)}`),
+    }) ?? nothing("quotas", 'coterie quotas set "*/team-a/" --limit 1000'),
+    pager(next),
+  ];
+}
+
+/** @param {string} title */
+const top = (title) => [
+  heading(
+    title,
+    identity.principal && [`You are ${identity.principal}, with the rights `, listed(identity.rights)],
+    filter("prefix", "Name starts with"),
+  ),
+  pageTabs({ tokens: "Tokens", roles: "Roles", quotas: "Quotas" }),
+  !identity.principal &&
+    notice(
+      "warning",
+      "Access control is off: every client may do everything, and there is no audit log. Turn it on with ",
+      code("--access on"),
+    ),
+];
+
+/** @param {string[]} rights */
+const listed = (rights) => rights.map((right) => [code(right), " "]);
+
+/** @param {Api.TokenView} token */
+const revoke = ({ id, principal }) =>
+  button({
+    label: "Revoke",
+    question: `Revoke token “${id}” of ${principal}?`,
+    effect: "All further requests with it are refused, including keepalives. This cannot be undone.",
+    needs: ["admin access"],
+    isDangerous: true,
+    async run(send) {
+      await send("DELETE /v1/tokens/{id}", { id });
+      return `Token “${id}” was revoked.`;
+    },
+  });

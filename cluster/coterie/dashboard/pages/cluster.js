@@ -1,0 +1,93 @@
+// The members of the cluster, their disks, snapshots and backups.
+
+import { button } from "../actions.js";
+import { request } from "../api.js";
+import { bytes, duration, number, percent, relative } from "../format.js";
+import { troubleOf } from "../status.js";
+import { amount, badge, code, facts, heading, hint, meter, moment, section, small, table } from "../ui.js";
+
+/** @type {import("../route.js").Page} */
+export async function cluster(reader) {
+  const view = await reader.get("/v1/cluster");
+  const canUpgrade = view.nodes.every((node) => (node.newest_level ?? 0) > view.level);
+  return [
+    heading("Cluster", `As node ${view.node} sees it.`, backup(view.cluster)),
+    facts({
+      Name: view.cluster,
+      Leader: view.leader,
+      Term: number(view.term),
+      "Log position": number(view.commit),
+      "Feature level": [view.level, small(canUpgrade && ["Raise it with ", code("coterie upgrade finish")])],
+    }),
+    section(
+      "Members",
+      table(view.nodes, (node) => node.id, {
+        Node: (node) => [node.id, small(node.http)],
+        State: stateOf,
+        Member: (node) => [node.member, small(node.replaces && `replaces ${node.replaces}`)],
+        Version: (node) => node.version || null,
+        "Entries behind": (node) => amount(node.lag),
+        Memory: ({ memory }) => (memory === null ? null : meter(memory, percent(memory))),
+        Actions: (node) => node.state === "follower" && node.member === "voter" && transfer(node.id),
+      }),
+      hint("To add, remove or replace a node, use ", code("coterie members")),
+    ),
+    section(
+      "Snapshots and backups",
+      table(view.nodes, (node) => node.id, {
+        Node: (node) => node.id,
+        Disk: ({ storage }) =>
+          storage &&
+          meter(1 - storage.disk_free_bytes / storage.disk_bytes, `${bytes(storage.disk_free_bytes)} free`),
+        Log: ({ storage }) => bytes(storage?.log_bytes),
+        "Newest snapshot": ({ storage }) =>
+          storage &&
+          (storage.snapshot_at_ms
+            ? [bytes(storage.snapshot_bytes), small(relative(storage.snapshot_at_ms))]
+            : "none yet"),
+        "Last backup started": (node) => moment(node.backup_at_ms),
+      }),
+      hint(
+        "A node forgets its last backup when it restarts. For regular backups, use ",
+        code("coterie backup --every 1h --keep 24 FOLDER"),
+      ),
+    ),
+  ];
+}
+
+/** @param {Api.NodeView} node */
+function stateOf(node) {
+  const { state, last_heard_ms: ms } = node;
+  if (state === "unreachable") return [badge(state, "bad"), small(ms && `for ${duration(ms)}`)];
+  return [badge(state, state === "leader" ? "good" : "plain"), small(troubleOf(node))];
+}
+
+/** @param {string} to */
+const transfer = (to) =>
+  button({
+    label: "Make leader",
+    question: `Make ${to} the leader?`,
+    effect: "Requests pause for a moment. Sessions and locks are not affected.",
+    needs: ["admin cluster"],
+    async run(send) {
+      await send("POST /v1/cluster/transfer", {}, { to });
+      return `${to} is the leader.`;
+    },
+  });
+
+/** @param {string} name */
+const backup = (name) =>
+  button({
+    label: "Download backup",
+    question: "Download a backup?",
+    effect: "The file contains the whole state, including the bodies of jobs. The cluster keeps serving.",
+    needs: ["admin cluster"],
+    async run() {
+      const response = await request("/v1/cluster/backup");
+      const href = URL.createObjectURL(await response.blob());
+      const download = `${name}-${new Date().toISOString().slice(0, 10)}.backup`;
+      Object.assign(document.createElement("a"), { href, download }).click();
+      URL.revokeObjectURL(href);
+      return "Check that the file is complete with “coterie backup verify”.";
+    },
+  });

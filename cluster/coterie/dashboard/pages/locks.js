@@ -1,0 +1,197 @@
+// Holders and waiters: locks, semaphores, tickets and barriers.
+
+import { PAGE_SIZE } from "../api.js";
+import { client, endSession, nameOf } from "../clients.js";
+import { count, duration, number, sentence, time } from "../format.js";
+import { may } from "../rights.js";
+import {
+  amount,
+  badge,
+  empty,
+  filter,
+  heading,
+  hint,
+  html,
+  link,
+  meter,
+  nothing,
+  pageTabs,
+  pager,
+  section,
+  small,
+  table,
+} from "../ui.js";
+import { deadlocks } from "./deadlocks.js";
+import { timeline } from "./history.js";
+
+/** @import { Page } from "../route.js" */
+
+const TABS = { locks: "Locks", semaphores: "Semaphores", resources: "Tickets", barriers: "Barriers" };
+const LISTED_MAX = 5;
+
+/** @type {Page} */
+export async function locks(reader, { search, after }) {
+  const params = { search, after, order: "queue", entries: 1, explain: true };
+  const [{ rows, next }, cycles] = await Promise.all([
+    reader.list("/v1/locks", params, (page) => page.locks),
+    may("read sessions") && !search && !after ? reader.get("/v1/deadlocks") : null,
+  ]);
+  return [
+    heading(
+      "Locks",
+      "Holders and waiters, longest queue first.",
+      filter("search", "Search by name or client"),
+    ),
+    pageTabs(TABS),
+    cycles && deadlocks(cycles),
+    table(rows, (lock) => lock.name, {
+      Lock: ({ name, mode }) => [link(name, "lock", { name }), " ", mode === "shared" && badge("shared")],
+      Holder: ({ holders: [first], more_holders }) =>
+        first && [client(first.session), more(more_holders), small(first.note)],
+      "Held for": ({ holders: [first] }) => first && since(first.held_for_ms),
+      Waiters: (lock) => amount(lock.queue_length, "warning"),
+      "Next in line": ({ waiters: [first], holders }) =>
+        first && [waiting(first), small(advice(first, holders))],
+      Actions: ({ holders: [first], more_holders }) =>
+        first && !more_holders ? endSession(first.session, "End holder’s session") : "",
+    }) ?? nothing("held locks", "coterie lock nightly-report -- sleep 600"),
+    pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function lock(reader, { name = "" }) {
+  const [{ holders, waiters, more_holders, queue_length, mode }, { grants }] = await Promise.all([
+    reader.get("/v1/locks/{name}", { name, entries: PAGE_SIZE, explain: true }),
+    reader.get("/v1/locks/{name}/history", { name, limit: 20 }),
+  ]);
+  return [
+    heading(name, mode ? `Lock, held in ${mode} mode.` : "Lock, not held."),
+    section(
+      "Holders",
+      table(holders, (holder) => holder.token, {
+        Session: ({ session, note }) => [client(session), small(note)],
+        "Held for": (holder) => since(holder.held_for_ms),
+        "Fencing token": (holder) => holder.token,
+        Actions: (holder) => endSession(holder.session),
+      }) ?? empty("No session holds this lock."),
+      hint(more(more_holders)),
+    ),
+    section(
+      "Waiters",
+      table(waiters, (waiter) => waiter.position, {
+        Session: ({ position, session, note }) => [`${position}. `, client(session), small(note)],
+        Mode: ({ mode, priority }) => [mode, small(priority && `priority ${priority}`)],
+        Waited: (waiter) => duration(waiter.waited_ms),
+        "Gives up in": (waiter) => duration(waiter.expires_in_ms),
+        Explanation: (waiter) => small(advice(waiter, holders)),
+      }) ?? empty("No session waits for this lock."),
+      hint(more(queue_length - waiters.length)),
+    ),
+    section(
+      "Recent holders",
+      timeline(grants, "session"),
+      hint(link("Show the whole history", "history", { name })),
+    ),
+  ];
+}
+
+/** @type {Page} */
+export async function semaphores(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/semaphores", { prefix, after }, (page) => page.semaphores);
+  return [
+    heading("Semaphores", "Units under a limit.", filter("prefix", "Name starts with")),
+    pageTabs(TABS),
+    table(rows, (row) => row.name, {
+      Semaphore: (row) => row.name,
+      "Units held": ({ held, limit }) => meter(held / (limit || 1), `${number(held)} of ${number(limit)}`),
+      Holders: (row) =>
+        some(
+          row.holders,
+          (one) => [
+            client(one.session),
+            ` holds ${count(one.units, "unit")} for ${duration(one.held_for_ms)}`,
+          ],
+          row.more_holders,
+        ),
+      Waiters: (row) => some(row.waiters, waiting),
+    }) ?? nothing("semaphores", "coterie semaphores set printers --limit 3"),
+    pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function resources(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/resources", { prefix, after }, (page) => page.resources);
+  return [
+    heading(
+      "Tickets",
+      "Resources that providers offer and clients claim.",
+      filter("prefix", "Name starts with"),
+    ),
+    pageTabs(TABS),
+    table(rows, (row) => row.name, {
+      Resource: (row) => row.name,
+      "Free tickets": (row) => `${number(row.free_count)} of ${number(row.ticket_count)}`,
+      Holders: (row) =>
+        some(
+          row.tickets.filter((one) => one.claimant),
+          (one) => [client(one.claimant), ` holds ${one.ticket} for ${duration(one.held_for_ms)}`],
+        ),
+      Waiters: (row) => some(row.waiters, waiting),
+    }) ?? nothing("resources", "coterie resources --help"),
+    pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function barriers(reader, { prefix, after }) {
+  const { rows, next } = await reader.list("/v1/barriers", { prefix, after }, (page) => page.barriers);
+  return [
+    heading("Barriers", "Sessions that wait until all have arrived.", filter("prefix", "Name starts with")),
+    pageTabs(TABS),
+    table(rows, (row) => row.name, {
+      Barrier: (row) => row.name,
+      Size: (row) => row.size,
+      Inside: (row) =>
+        some(
+          row.members.filter((one) => !one.has_left),
+          (one) => [client(one.session), ` for ${duration(one.entered_for_ms)}`],
+        ),
+      Waiters: (row) => some(row.waiters, waiting),
+    }) ?? nothing("barriers", "coterie barriers --help"),
+    pager(next),
+  ];
+}
+
+/**
+ * Return the explanation of a wait, with the name of the holder in place of its id.
+ * @param {{advice?: string | null, session?: string}} wait
+ * @param {{session: string | null}[]} holders
+ */
+export function advice({ advice, session }, holders) {
+  if (!advice) return null;
+  const text = sentence(advice);
+  const id = holders.find((holder) => holder.session !== session)?.session;
+  return id ? nameOf(id, (name) => text.replace(`session ${id}`, () => name)) : text;
+}
+
+/** @param {number} ms */
+const since = (ms) => [duration(ms), small(`since ${time(Date.now() - ms)}`)];
+
+/** @param {number} left */
+export const more = (left = 0) => (left > 0 ? ` and ${number(left)} more` : "");
+
+/** @param {{session: string, waited_ms: number}} waiter */
+const waiting = ({ session, waited_ms }) => [client(session), ` has waited ${duration(waited_ms)}`];
+
+/**
+ * Return the first entries of a list, one in each line.
+ * @template T
+ * @param {T[]} entries
+ * @param {(entry: T) => unknown} line
+ */
+function some(entries, line, unlisted = 0) {
+  const lines = entries.slice(0, LISTED_MAX).map((entry) => html`<div>${line(entry)}</div>`);
+  return lines.length ? [lines, small(more(entries.length + unlisted - LISTED_MAX))] : null;
+}

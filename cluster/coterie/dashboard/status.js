@@ -1,0 +1,52 @@
+// The line at the top of every page: whether the cluster can serve, and what needs attention.
+
+import { bytes, count, number, percent } from "./format.js";
+import { badge, html, link } from "./ui.js";
+
+// As in deploy/alerts.yaml. Above this share of memory, the cluster refuses new data.
+const LAG_MAX = 10_000;
+const DISK_FREE_MIN = 2 * 1_024 ** 3;
+const MEMORY_MAX = 0.8;
+
+/**
+ * Return the most serious problem of a node, if it has one.
+ * @param {Api.NodeView} node
+ */
+export function troubleOf(node) {
+  if (node.member === "lost") return "has lost its data";
+  if (node.state === "unreachable") return "is unreachable";
+  if (node.diverged) return "has a different state";
+  if (node.lag > LAG_MAX) return `is ${number(node.lag)} entries behind`;
+  if ((node.memory ?? 0) > MEMORY_MAX) return "is low on memory";
+  if (node.storage && node.storage.disk_free_bytes < DISK_FREE_MIN) return "is low on disk space";
+  return null;
+}
+
+/** @param {Api.ClusterView} cluster */
+export function statusLine(cluster) {
+  const up = cluster.nodes.filter((node) => node.state !== "unreachable");
+  const troubles = cluster.nodes.filter(troubleOf).map((node) => `${node.id} ${troubleOf(node)}`);
+  const versions = [...new Set(up.map((node) => node.version).filter(Boolean))];
+  const free = up.flatMap((node) => node.storage?.disk_free_bytes ?? []);
+  const memory = up.flatMap((node) => node.memory ?? []);
+  const state = !cluster.ready
+    ? badge("Not serving", "bad")
+    : troubles.length
+      ? badge("Serving, degraded", "warning")
+      : badge("Serving", "good");
+  return html`
+    <span role="status">${state}</span>
+    ${troubles.map((text) => html`<strong>${text}</strong>`)}
+    <span>${cluster.leader ? html`Leader <b>${cluster.leader}</b>` : "No leader"}</span>
+    ${link(`${up.length} of ${count(cluster.nodes.length, "node")}`, "cluster", {})}
+    <span class="wide">${versions.length > 1 ? "Versions" : "Version"} <b>${versions.join(", ")}</b></span>
+    ${free.length > 0 && fullest("Free disk", bytes(Math.min(...free)))}
+    ${memory.length > 0 && fullest("Memory", percent(Math.max(...memory)))}`;
+}
+
+/**
+ * @param {string} label
+ * @param {string} value
+ */
+const fullest = (label, value) =>
+  html`<span class="wide" title="Of the fullest node">${label} <b>${value}</b></span>`;

@@ -1,0 +1,72 @@
+"""Take the pictures of the documentation from a real cluster: `make pictures`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import io
+import tempfile
+from pathlib import Path
+
+import aiohttp
+from PIL import Image
+from playwright.async_api import Page
+
+from coterie.testing.processes import ProcessCluster
+from tests.browser import open_page
+from tests.dashboard.shop import PAGES, Shop, sign_in, visit
+from tests.gateway.conftest import Api
+
+FOLDER = Path(__file__).parents[2] / "docs/pages/assets/dashboard"
+
+
+async def save(page: Page, name: str, part: str | None = "body") -> None:
+    """Save an element, or the window. A palette makes the file a third as large."""
+    data = await (page if part is None else page.locator(part)).screenshot()
+    image = (
+        Image.open(io.BytesIO(data))
+        .convert("RGB")
+        .quantize(128, Image.Quantize.MAXCOVERAGE, kmeans=1)
+    )
+    image.save(FOLDER / f"{name}.png", optimize=True)
+
+
+async def take(cluster: ProcessCluster) -> None:
+    """Take a picture of every page, of a phone, and of a cluster with a failed node."""
+    url = cluster.url_of("leader")
+    session = aiohttp.ClientSession(headers={"Authorization": f"Bearer {cluster.token('admin *')}"})
+    api = Api.at("127.0.0.1", int(url.rpartition(":")[2]), session)
+    async with contextlib.AsyncExitStack() as stack, open_page() as page:
+        stack.push_async_callback(api.close)
+        shop = await Shop(api, pace_s=1.0).fill()
+        token = {"principal": "ada", "roles": ["admin"], "digest": hashlib.sha256(b"s").hexdigest()}
+        await api.call("PUT", "/v1/tokens/ada", token)
+        await api.get("/v1/cluster/backup")
+        await page.set_viewport_size({"width": 1200, "height": 600})
+        await page.goto(url)
+        await sign_in(page, "ct_ada_s")
+        for address, heading in PAGES.items():
+            await visit(page, address.format_map(shop.sessions), heading)
+            await save(page, address.partition("?")[0])
+
+        await page.emulate_media(color_scheme="dark")
+        await page.set_viewport_size({"width": 390, "height": 720})
+        await visit(page, "locks?search=nightly", "Locks")
+        await save(page, "phone", None)
+        await page.get_by_role("button", name="End holder’s session").click()
+        await page.get_by_text("This does not stop the client").wait_for()
+        await save(page, "end-session", None)
+        await page.keyboard.press("Escape")
+
+        await page.set_viewport_size({"width": 1200, "height": 600})
+        cluster.kill(next(node for node in cluster.nodes if cluster.url_of(node) != url))
+        await visit(page, "cluster", "Cluster")
+        await page.get_by_text("is unreachable").wait_for()
+        await save(page, "cluster")
+
+
+if __name__ == "__main__":
+    FOLDER.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as data, ProcessCluster(Path(data), access=True) as nodes:
+        asyncio.run(take(nodes))

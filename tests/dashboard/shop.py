@@ -1,0 +1,174 @@
+"""The cluster of a shop on a bad day: a stuck lock, a deadlock, and failed jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from playwright.async_api import Page, expect
+
+from tests.gateway.conftest import Api
+
+PAGES = {
+    "locks": "Locks",
+    "lock?name=nightly-report": "nightly-report",
+    "semaphores": "Semaphores",
+    "resources": "Tickets",
+    "barriers": "Barriers",
+    "sessions": "Sessions",
+    "session?id={billing-1}": "billing-1",
+    "tubes": "Jobs",
+    "tube?name=mail": "mail",
+    "job?id=1": "Job #1",
+    "schedules": "Schedules",
+    "pool?name=reports": "reports",
+    "rooms": "Waiting rooms",
+    "fifos": "FIFO queues",
+    "fifo?name=deployments": "deployments",
+    "history": "Lock history",
+    "cluster": "Cluster",
+    "tokens": "Tokens",
+    "roles": "Roles",
+    "quotas": "Quotas",
+}
+"""The address of every page, with its heading."""
+
+DEAD_BODY = {"event": "order.paid", "order": 2**63 - 25, "total": 80.0}
+
+
+async def sign_in(page: Page, token: str) -> None:
+    """Enter a token."""
+    await page.get_by_label("Access token").fill(token)
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_role("button", name="Sign out")).to_be_visible()
+
+
+async def visit(page: Page, address: str, heading: str) -> None:
+    """Go to another page of the open dashboard."""
+    await page.evaluate("address => location.hash = `/${address}`", address)
+    await expect(page.locator("h1")).to_have_text(heading)
+
+
+class Shop:
+    """Creates the objects.
+
+    Args:
+        pace_s: length of the shortest grant, for pictures.
+
+    Attributes:
+        sessions: their ids by name.
+    """
+
+    def __init__(self, api: Api, pace_s: float = 0.0) -> None:
+        self.api = api
+        self.sessions: dict[str, str] = {}
+        self._pace_s = pace_s
+
+    async def fill(self) -> Shop:
+        names = ("report-1", "report-2", "report-3", "billing-1", "billing-2", "worker-1")
+        for number, name in enumerate(names):
+            meta = {"host": f"app-{number % 3 + 1}", "pid": 4711 + 37 * number}
+            self.sessions[name] = await self.api.open("15m", name=name, meta=meta)
+        for step in (self._locks, self._jobs, self._tasks, self._queues, self._history, self._rest):
+            await step()
+        return self
+
+    async def _call(self, call: str, client: str | None = None, /, **body: Any) -> Any:
+        method, path = call.split()
+        if client is not None:
+            body["session"] = self.sessions[client]
+        got = await self.api.call(method, f"/v1/{path}", body)
+        assert got.status < 300, got.body
+        return got.body
+
+    async def _hold(self, client: str, lock: str, length: int) -> None:
+        grant = await self._call(f"POST locks/{lock}/acquire", client)
+        await asyncio.sleep(length * self._pace_s)
+        await self._call(f"POST locks/{lock}/release", client, token=grant["token"])
+
+    async def _locks(self) -> None:
+        await self._hold("report-2", "nightly-report", 4)
+        await self._call("POST locks/nightly-report/acquire", "report-1", note="sales of December")
+        await self._call("POST locks/accounts/acquire", "billing-1")
+        await self._call("POST locks/invoices/acquire", "billing-2")
+        for client in ("worker-1", "report-1"):
+            await self._call("POST locks/catalogue/acquire", client, mode="shared")
+        for client, lock, position in (
+            ("report-2", "nightly-report", 1),
+            ("report-3", "nightly-report", 2),
+            ("billing-1", "invoices", 1),
+            ("billing-2", "accounts", 1),
+        ):
+            self.api.start(self.api.acquire(lock, self.sessions[client], wait="10m"))
+            await self.api.until_queued(lock, position)
+
+    async def _history(self) -> None:
+        await self._hold("worker-1", "stock", 3)
+        self.sessions["deploy"] = await self.api.open("15m", name="deploy")
+        await self._call("POST locks/migration/acquire", "deploy")
+        await self._hold("billing-1", "stock", 2)
+        await self._hold("billing-2", "stock", 4)
+        await self.api.delete(f"/v1/sessions/{self.sessions.pop('deploy')}")
+
+    async def _jobs(self) -> None:
+        for user in ("ada", "bob", "eve", "kim"):
+            body = {"to": f"{user}@example.com", "template": "welcome"}
+            await self._call("POST tubes/mail/jobs", body=body, key=f"welcome-{user}")
+        rule = {"tube": "webhooks-dead", "after": 1}
+        await self._call("POST tubes/webhooks/jobs", body=DEAD_BODY, dead_letter=rule)
+        await self._call("POST tubes/mail/jobs", body="reminder", delay="2h")
+        for tube, verb, kind, message in (
+            ("mail", "bury", "SMTPRecipientsRefused", "550 mailbox unavailable: ada@example.com"),
+            ("mail", "bury", "TimeoutError", "no response from smtp.example.com after 30 s"),
+            ("webhooks", "release", "HTTPError", "502 Bad Gateway"),
+        ):
+            [job] = (await self._call(f"POST tubes/{tube}/reserve", "worker-1"))["jobs"]
+            error = {"type": kind, "message": message}
+            await self._call(f"POST jobs/{job['job']}/{verb}", token=job["token"], error=error)
+        for number in range(9):
+            await self._call("POST tubes/thumbnails/jobs", body=f"photo-{number}.jpg", ttr="15m")
+        await self._call("POST tubes/thumbnails/reserve", "worker-1")
+
+    async def _tasks(self) -> None:
+        # Relative to now, so that no run becomes due during a test.
+        now = datetime.now(UTC) - timedelta(hours=2)
+        schedules = {
+            "clean-up": {"every": "6h", "start": now.isoformat()},
+            "export": f"0 {now.hour} * * *",
+            "weekly-sales": f"30 {now.hour} * * MON",
+        }
+        tasks = [{"id": id, "schedule": schedule} for id, schedule in schedules.items()]
+        await self._call("PUT pools/reports/tasks", tasks=tasks)
+        for id in (*schedules, "weekly-sales"):
+            await self._call(f"POST pools/reports/tasks/{id}/run")
+        work = await self._call("POST pools/reports/work", "worker-1")
+        held = [{"id": task["id"], "token": task["token"]} for task in work["tasks"]]
+        await asyncio.sleep(self._pace_s)
+        await self._call("POST pools/reports/finish", "worker-1", tasks=held[:1])
+        error = {"type": "OSError", "message": "no space left on device"}
+        await self._call(
+            "POST pools/reports/release", "worker-1", tasks=held[1:2], error=error, final=True
+        )
+
+    async def _queues(self) -> None:
+        await self._call(
+            "PUT rooms/winter-sale", window_size=50, window_interval="30s", active_windows=2
+        )
+        await self._call("POST batch", commands=[{"call": "POST /v1/rooms/winter-sale/join"}] * 480)
+        await self._call("POST fifos", name="deployments")
+        tickets = [await self._call("POST fifos/deployments/tickets") for _ in range(4)]
+        first = f"fifos/deployments/tickets/{tickets[0]['ticket']}"
+        turn = await self._call(f"POST {first}/wait")
+        await asyncio.sleep(2 * self._pace_s)
+        await self._call(f"POST {first}/done", token=turn["token"])
+
+    async def _rest(self) -> None:
+        await self._call("PUT semaphores/database", limit=5)
+        await self._call("POST semaphores/database/acquire", "report-1", units=3)
+        await self._call("POST resources/gpus/tickets", "worker-1", ticket="gpu-0")
+        await self._call("POST resources/gpus/claim", "report-3")
+        await self._call("POST barriers/import/enter", "report-2", size=1)
+        await self._call("PUT roles/mailer", rights=["use jobs/mail", "read cluster"])
+        await self._call("PUT tokens/mail-1", principal="mail", roles=["mailer"], digest="0" * 64)
+        await self._call("PUT quotas/tubes%2F", limit=20)

@@ -1,0 +1,320 @@
+"""Use the dashboard in Chromium, as a person would."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import aiohttp
+import pytest
+import yarl
+from aiohttp import web
+from playwright.async_api import Error, Locator, Page, expect
+
+from coterie.api.locks import AcquireLocks
+from coterie.client.core import Request
+from coterie.testing.local_node import LocalNode
+from coterie.testing.processes import ProcessCluster
+from tests.dashboard import tools
+from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
+from tests.gateway.conftest import Api, MakeApi
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+PHONE = {"width": 360, "height": 720}
+
+
+@pytest.fixture
+async def shop(make_api: MakeApi, page: Page) -> Shop:
+    """Open the dashboard of a node whose clock stands still."""
+    shop = await Shop(await make_api(LocalNode(wall_ms=int(time.time() * 1_000)))).fill()
+    await page.goto(_url(shop.api))
+    return shop
+
+
+def _url(api: Api) -> str:
+    return f"http://{api.host}:{api.port}/"
+
+
+def _row(page: Page, name: str) -> Locator:
+    return page.get_by_role("row").filter(has=page.locator("td:first-child", has_text=name))
+
+
+async def _act(scope: Locator, label: str, message: str) -> None:
+    """Press a button, confirm, and wait for a message.
+
+    After another error, confirm again: a cluster on a busy machine can be without a leader for a moment.
+    """
+    page, dialog = scope.page, scope.page.get_by_role("dialog")
+    await scope.get_by_role("button", name=label).click()
+    for _ in range(30):
+        await dialog.get_by_role("button", name=label).click()
+        await expect(page.locator("dialog[open] button:disabled")).to_have_count(0)
+        result = (
+            dialog.get_by_role("alert") if await dialog.is_visible() else page.locator("#toast")
+        )
+        text = await result.text_content() or ""
+        if message in text or not await dialog.is_visible():
+            break
+        await asyncio.sleep(1)
+    assert message in text
+
+
+async def _check_accessibility(page: Page) -> None:
+    """Run axe-core, and its rule for contrast also with dark colors."""
+    if not await page.evaluate("'axe' in window"):
+        await page.evaluate((tools.packages() / "axe-core/axe.min.js").read_text())
+    script = """async options => (await axe.run({preload: false, ...options})).violations
+        .flatMap(rule => rule.nodes.map(node => `${node.html}: ${node.failureSummary}`))"""
+    for scheme, options in (("dark", {"runOnly": ["color-contrast"]}), ("light", {})):
+        await page.emulate_media(color_scheme=scheme)
+        found = await page.evaluate(script, {"resultTypes": ["violations"], **options})
+        assert not found, f"{page.url}, {scheme}: {found}"
+
+
+async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page) -> None:
+    for address, heading in PAGES.items():
+        await visit(page, address.format_map(shop.sessions), heading)
+        await _check_accessibility(page)
+        text = await page.locator("main").inner_text()
+        assert not [word for word in ("undefined", "NaN", "null", "right now") if word in text]
+    await page.set_viewport_size(PHONE)
+    for address, heading in PAGES.items():
+        await visit(page, address.format_map(shop.sessions), heading)
+        assert await page.evaluate("document.documentElement.scrollWidth") == PHONE["width"], (
+            address
+        )
+
+
+async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
+    shop: Shop, page: Page
+) -> None:
+    await expect(page.locator("tbody tr").first).to_contain_text("report-1 must release it")
+    await expect(page.get_by_role("img", name="deadlock")).to_contain_text("billing-2")
+    await shop.api.advance(180_000)
+    await page.keyboard.type("/REPORT-3")
+    await expect(page.locator("td:first-child")).to_have_text(["nightly-report"])
+    while await page.evaluate("document.activeElement.tagName") != "BUTTON":
+        await page.keyboard.press("Tab")
+    dialog = page.get_by_role("dialog")
+    # Pressing Enter twice must not confirm, and the focus must return to the button.
+    for keys in (["Enter"], ["Escape"], ["Tab", "Enter"]):
+        await page.keyboard.press("Enter")
+        await expect(dialog).to_contain_text("semaphore database 3 units")
+        if keys == ["Escape"]:
+            await _check_accessibility(page)
+        for key in keys:
+            await page.keyboard.press(key)
+        await expect(dialog).to_be_hidden()
+    holders = page.locator("td[data-label=Holder]")
+    await expect(holders).to_have_text(["report-2"])
+
+    await visit(page, "history?name=nightly-report", "Lock history")
+    await expect(holders).to_have_count(3)
+    earlier = time.gmtime(shop.api.node.wall_ms() / 1_000 - 90)
+    await page.get_by_label("Held at").fill(time.strftime("%Y-%m-%dT%H:%M", earlier))
+    await expect(holders).to_have_count(1)
+    await expect(page.get_by_role("row", name="report-1")).to_contain_text("session closed")
+
+
+async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
+    api, main = shop.api, page.get_by_role("main")
+    for link in ("Jobs", "mail", "#1"):
+        await page.get_by_role("link", name=link, exact=True).click()
+    await expect(page.locator("pre").first).to_contain_text("550 mailbox unavailable")
+    await _act(main, "Retry", "Job #1 is ready")
+    assert (await api.get("/v1/jobs/1")).body["state"] == "ready"
+    await _act(main, "Cancel job", "was cancelled")
+    assert (await api.get("/v1/jobs/1")).status == 404
+    await _act(main, "Kick buried jobs", "Kicked 1 job")
+
+    # A worker is faster than the user.
+    await visit(page, "job?id=3", "Job #3")
+    await page.get_by_role("button", name="Live").click()
+    await api.post("/v1/jobs/3/reserve", {})
+    await _act(main, "Cancel job", "already reserved")
+    await page.keyboard.press("Escape")
+
+    await visit(page, "tube?name=webhooks-dead", "webhooks-dead")
+    await _act(main, "Retry", "ready in “webhooks”")
+    job = (await api.get("/v1/tubes/webhooks/peek")).body["job"]
+    assert repr(job["body"]) == repr(DEAD_BODY)
+    assert job["dead_letter"] == {"tube": "webhooks-dead", "after": 1}
+    assert (await api.get("/v1/tubes/webhooks-dead")).body["dead"] == 0
+
+    await visit(page, "schedules", "Schedules")
+    await expect(_row(page, "export")).to_contain_text("no space left on device")
+    for label, state in (("Pause", "paused"), ("Resume", "scheduled"), ("Run now", "due")):
+        await _act(_row(page, "clean-up"), label, "clean-up")
+        await expect(_row(page, "clean-up").locator(".badge")).to_have_text(state)
+
+
+@contextlib.asynccontextmanager
+async def _proxy(api: Api, serve: Any) -> AsyncIterator[str]:
+    """Serve a node below a path, and return that URL."""
+
+    async def forward(request: web.Request) -> web.StreamResponse:
+        url = yarl.URL(_url(api) + request.raw_path.removeprefix("/ops/coterie/"), encoded=True)
+        options = {"headers": request.headers, "data": await request.read()}
+        async with client.request(request.method, url, **options) as upstream:
+            response = web.StreamResponse(status=upstream.status, headers=upstream.headers)
+            await response.prepare(request)
+            async for data in upstream.content.iter_any():
+                await response.write(data)
+        return response
+
+    app = web.Application()
+    app.router.add_route("*", "/ops/coterie/{rest:.*}", forward)
+    async with aiohttp.ClientSession() as client, await serve(app) as server:
+        yield f"http://proxy.example:{server.port}/ops/coterie/"
+
+
+async def test_hostile_names_on_a_phone_through_a_proxy(
+    make_api: MakeApi, aiohttp_server: Any, page: Page
+) -> None:
+    api = await make_api(hosts=frozenset({"proxy.example"}))
+    evil = "</a><img src=x onerror=alert(1)>/../?a=$&b#{name}%2F+" + "W" * 100
+    name = quote(evil, safe="")
+    await api.acquire(name, await api.open(name=evil, meta={evil: evil}), note=evil)
+    await api.post(f"/v1/tubes/{name}/jobs", {"body": {"type": "img", "props": {"src": evil}}})
+    await page.set_viewport_size(PHONE)
+    async with _proxy(api, aiohttp_server) as url:
+        await page.goto(url)
+        for menu, cell in (("Jobs", '{"props"'), ("Sessions", evil), ("Locks", evil)):
+            await page.get_by_role("banner").get_by_role("link", name=menu).click()
+            await expect(page.locator("h1")).to_have_text(menu)
+            await page.get_by_role("link", name=evil).first.click()
+            await expect(page.locator("h1")).to_have_text(evil)
+            await expect(page.locator("tbody").first).to_contain_text(cell)
+            assert await page.locator("main img").count() == 0
+            assert await page.evaluate("document.documentElement.scrollWidth") == PHONE["width"]
+        await _act(page.get_by_role("main"), "End session", "has ended")
+        assert (await api.get("/v1/locks")).body == {"locks": []}
+        await page.goto(f"{url}#/tube?name=..")
+        await expect(page.get_by_role("main")).to_contain_text("cannot request the name")
+        with pytest.raises(Error, match="TrustedHTML"):
+            await page.evaluate("document.body.innerHTML = '<b>'")
+        await page.close()
+
+
+async def test_requests_are_limited_with_many_locks_and_events(api: Api, page: Page) -> None:
+    session = await api.open()
+    for start in range(0, 100_000, 100):
+        locks = tuple((f"order/{number:05}", False) for number in range(start, start + 100))
+        api.node.carry_out(AcquireLocks(session, locks))
+    # Timers run only when the test advances them. Count in the page, where no request can be late.
+    await page.clock.install(time=0)
+    await page.clock.pause_at(3_600)
+    await page.add_init_script("""window.sent = []; const send = fetch;
+        window.fetch = (url, init) => (sent.push(url.split("?")[0]), send(url, init))""")
+    names = page.locator("td:first-child")
+    await page.goto(f"{_url(api)}#/locks?search=99999")
+    await expect(names).to_have_text(["order/99999"])
+    await visit(page, "locks", "Locks")
+    await page.get_by_role("link", name="Next page").click()
+    await expect(names).to_have_text([f"order/{number:05}" for number in range(50, 100)])
+    await page.get_by_role("link", name="First page").click()
+    await expect(names.first).to_have_text("order/00000")
+
+    await page.evaluate("sent.length = 0")
+    other = await api.open()
+    for number in range(200):
+        await api.acquire(f"new-{number}", other)
+    # This is too early for the periodic update, so it comes from the stream.
+    await page.clock.run_for(1_100)
+    await expect(names.first).to_have_text("new-0")
+    reads = ("watch", "whoami", "cluster", "locks", "deadlocks", "sessions")
+    assert await page.evaluate("sent.splice(0)") == [f"./v1/{read}" for read in reads]
+
+    await page.evaluate(
+        "Object.defineProperty(document, 'hidden', {value: true, configurable: true})"
+    )
+    await api.acquire("a", other)
+    await page.clock.run_for(60_000)
+    assert await page.evaluate("sent") == []
+    await page.evaluate(
+        "delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))"
+    )
+    await expect(names.first).to_have_text("a")
+
+
+async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) -> None:
+    with ProcessCluster(tmp_path, access=True) as cluster:
+        url, admin = cluster.url_of("n1"), cluster.token("admin *")
+        reader, team = cluster.token("read *"), cluster.token("use locks/ours")
+        with cluster.sync_client(token=admin) as client:
+            opened = client.call(
+                Request("POST", "/v1/sessions", body={"ttl": "1h", "name": "stuck"})
+            )
+            session = opened.body["session"]
+            for name in ("ours", "theirs"):
+                client.call(Request("POST", f"/v1/locks/{name}/acquire", body={"session": session}))
+        main, banner = page.get_by_role("main"), page.get_by_role("banner")
+
+        await page.goto(url)
+        await page.get_by_label("Access token").fill("ct_wrong_token")
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_role("alert")).to_contain_text("unknown or has expired")
+        await _check_accessibility(page)
+
+        await sign_in(page, team)
+        await expect(page.locator("td:first-child")).to_have_text(["ours"])
+        await visit(page, "sessions", "No access")
+        await page.get_by_role("button", name="Sign out").click()
+
+        await sign_in(page, reader)
+        await expect(main).to_contain_text("Read-only")
+        await main.get_by_role("button", name="End session").click()
+        await expect(page.get_by_role("dialog")).to_contain_text("the right admin sessions")
+        await expect(page.get_by_role("dialog").get_by_text("End session")).to_be_disabled()
+        await page.keyboard.press("Escape")
+        await page.get_by_role("button", name="Sign out").click()
+
+        await sign_in(page, admin)
+        await _act(main, "End session", "has ended")
+        await visit(page, "tokens", "Tokens")
+        await _act(_row(page, _id_of(team)), "Revoke", "was revoked")
+        await visit(page, "cluster", "Cluster")
+        await expect(page.locator("td[data-label=Disk]")).to_contain_text(["free"] * 3)
+        async with page.expect_download() as download:
+            await _act(main, "Download backup", "coterie backup verify")
+        verify = ("backup", "verify", await (await download.value).path())
+        subprocess.run([sys.executable, "-m", "coterie", *verify], check=True)
+        calls = {
+            f"DELETE /v1/sessions/{session}",
+            f"DELETE /v1/tokens/{_id_of(team)}",
+            "GET /v1/cluster/backup",
+        }
+        while not calls <= _audited(cluster, _id_of(admin)):
+            await asyncio.sleep(0.05)
+
+        cluster.kill("n3")
+        await expect(banner).to_contain_text("n3 is unreachable")
+        await expect(banner).to_contain_text("Serving, degraded")
+        cluster.kill("n2")
+        await expect(banner).to_contain_text("Not serving")
+        await visit(page, "history", "Lock history")
+        await expect(_row(page, "ours")).to_contain_text("stuck")
+        cluster.kill("n1")
+        await expect(page.get_by_role("alert")).to_contain_text("does not respond")
+        await expect(_row(page, "ours")).to_be_visible()
+        await asyncio.to_thread(cluster.restart, "n1", "n2")
+        await expect(banner).to_contain_text("Serving, degraded")
+
+
+def _id_of(token: str) -> str:
+    """Return the id of a token of the test cluster, which is also its principal."""
+    return token.split("_")[1]
+
+
+def _audited(cluster: ProcessCluster, principal: str) -> set[str]:
+    lines = (line.partition(" | ")[2] for line in cluster.log("n1") if "coterie.audit" in line)
+    return {entry["call"] for entry in map(json.loads, lines) if entry["principal"] == principal}
