@@ -152,6 +152,7 @@ nav:
       - recipes/django.md
       - recipes/fastapi.md
       - recipes/cron.md
+      - recipes/javascript.md
       - recipes/dramatiq.md
       - recipes/kubernetes.md
       - recipes/deployments.md
