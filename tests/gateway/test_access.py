@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
+from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
 from coterie.gateway.example_requests import EXAMPLES
 from coterie.gateway.principals import KINDS, Principal, Principals, root_token
 from coterie.gateway.routes import Backup, Write
@@ -287,6 +288,20 @@ async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeAp
     while (name := (await ann.next(1))[0]) != "bye":
         assert name == "heartbeat"
     assert [await each.pushes() for each in (ann, bob, unknown)] == [[], [], []]
+
+
+async def test_long_cbor_messages_need_a_valid_token(make_api: MakeApi) -> None:
+    """Without this limit, any client could keep the node busy with decoding them."""
+    api, root = await guarded(make_api)
+    put = [1, "POST /v1/tubes/t/jobs", {"body": "x" * UNIDENTIFIED_CBOR_BYTES_MAX}]
+    known = await ChannelClient.open(api, CBOR, headers=root.headers)
+    unknown = await ChannelClient.open(api, CBOR, headers=Caller(api, "ct_no_secret").headers)
+    for channel in (known, unknown):
+        await channel.call("GET /v1/whoami")
+        await channel.call("GET /livez")
+        await channel.send(put)
+    assert (await known.next(1))[0] == 201
+    assert (await unknown.socket.receive()).data == 1009
 
 
 async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:

@@ -25,6 +25,10 @@ ITEMS_MAX: Final = 1024
 MESSAGE_BYTES_MAX: Final = 1152 * 1024
 """Limits of one message from a client. There is room for the largest body of the API."""
 
+UNIDENTIFIED_CBOR_BYTES_MAX: Final = 16 * 1024
+"""Limit of a CBOR message until an operation has had a valid token, if access control is on. Unlike JSON
+bodies, these are decoded before the token is checked, which can take most of a second per megabyte."""
+
 TEXT_LENGTH_MAX: Final = 8192
 """Length of a call, or of a header value."""
 

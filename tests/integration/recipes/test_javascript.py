@@ -123,7 +123,9 @@ async def js(
     """Run scripts with the variables of `SET_UP`. Both clients start at the node n1."""
     await cluster.make_whole()
     digest = hashlib.sha256(b"secret").hexdigest()
-    variables = f"name = 'app/{request.node.name}'; rootToken = '{ROOT_TOKEN}'; digest = '{digest}';"
+    variables = (
+        f"name = 'app/{request.node.name}'; rootToken = '{ROOT_TOKEN}'; digest = '{digest}';"
+    )
     assert await runtime(variables + SET_UP) is None
     yield runtime
     await cluster.make_whole()

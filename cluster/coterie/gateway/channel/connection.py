@@ -18,6 +18,7 @@ from coterie.api.channel import (
     DRAINED,
     MESSAGE_BYTES_MAX,
     OPERATIONS_MAX,
+    UNIDENTIFIED_CBOR_BYTES_MAX,
 )
 from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.gateway import rendering
@@ -48,6 +49,7 @@ class Channel:
 
     Attributes:
         authorization: the header field of the handshake, for operations without their own.
+        is_identified: an operation has had a valid token, or access control is off.
         sessions: those whose pushes it gets.
         postponed: steps for the next turn; there is none while the client does not read.
     """
@@ -65,6 +67,7 @@ class Channel:
         self.connection = connection
         self.authorization = authorization
         self.is_cbor = is_cbor
+        self.is_identified = not handler.site.context.principals.is_on
         self.sessions: set[str] = set()
         self.postponed: deque[Callable[[], None]] = deque()
         self._watching = asyncio.Lock()
@@ -148,6 +151,12 @@ class Channel:
 
     def _receive(self, opcode: int, payload: bytes) -> None:
         if opcode in {websocket.TEXT, websocket.BINARY}:
+            limit = UNIDENTIFIED_CBOR_BYTES_MAX
+            if self.is_cbor and not self.is_identified and len(payload) > limit:
+                reason = (
+                    f"the message is longer than {limit} bytes; first send a short one with a token"
+                )
+                raise websocket.BadMessage(websocket.TOO_BIG, reason)
             self._items.extend(messages.parse(payload, self.is_cbor))
             self._message_bytes = len(payload)
         elif opcode == websocket.PING:
@@ -257,6 +266,7 @@ class Operation(ApiExchange):
 
     def _read(self, body: bytes) -> ParsedRequest:
         request = super()._read(body)
+        self.channel.is_identified |= self._plan.is_guarded
         self._token = getattr(request.body, "token", None)
         return request
 
