@@ -186,6 +186,13 @@ class RaftInvariants:
         Raises:
             Violation: the first violated invariant.
         """
+        self.observe_log(name, replica)
+        seen, applied = self._seen[name], replica.applied_index
+        if applied != seen.applied:
+            self._apply(name, seen, replica, applied)
+
+    def observe_log(self, name: str, replica: Replica) -> None:
+        """Check a node without its state machine; see `observe`."""
         seen = self._seen[name]
         self._check_hard_state(name, seen, replica)
         log = replica.log
@@ -202,9 +209,6 @@ class RaftInvariants:
         role = replica.role
         if role != seen.role or (role == "leader" and seen.leads != seen.term):
             self._change_role(name, seen, role)
-        applied = replica.applied_index
-        if applied != seen.applied:
-            self._apply(name, seen, replica, applied)
 
     def compare_voters(self, name: str, replica: Replica) -> None:
         """Check after a complete step that nodes with the same log have the same voters.

@@ -531,7 +531,10 @@ class Host:
             self._died(f"dies: {death}")
             return
         except LevelNotSupported as error:
-            # The state machine has applied a part of the entry, which the process never shows.
+            # The state machine has applied a part of the entry, which the process never shows. Before
+            # that, the node may have stored and acknowledged entries.
+            if self.replica is not None:
+                world.raft.observe_log(self.name, self.replica)
             self._is_too_old(error)
             return
         except Violation:
