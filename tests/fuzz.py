@@ -33,9 +33,9 @@ from coterie.gateway.routes import PathReader, Read, ReadContext, Write
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.http.browsers import refusal
 from coterie.http.heads import BadHead, HeadReader
-from coterie.http.websocket import BadMessage, FrameReader
 from coterie.machine.machine import Machine
 from coterie.replication.handshake import HandshakeRefused, Listener
+from coterie.websocket import BadMessage, FrameReader
 from coterie.wire import commands
 from tests.replication.test_handshake import NONCE_L, admission
 

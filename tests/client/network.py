@@ -18,8 +18,8 @@ class Way:
     Attributes:
         opened: number of connections so far.
         is_silent: accept new connections, and return nothing.
-        on_response: called with each response. If it returns False, the response is lost, and the connection
-            is closed.
+        on_response: called with each response, except to a handshake. If it returns False, the response is
+            lost, and the connection is closed.
     """
 
     def __init__(self, to: str) -> None:
@@ -91,7 +91,7 @@ class Way:
         passes: Callable[[], bool] = lambda: True,
     ) -> None:
         while data := await source.read(65_536):
-            if not passes():
+            if not data.startswith(b"HTTP/1.1 101") and not passes():
                 raise ConnectionResetError
             if connection not in self._forgotten:
                 to.write(data)

@@ -1,6 +1,6 @@
 """A small server with the part of the HTTP API that the client uses.
 
-It has no replication and no clock: the test ends sessions.
+It has no channel, no replication and no clock: the test ends sessions.
 """
 
 from __future__ import annotations
@@ -121,6 +121,8 @@ class SmallServer:
 
     @web.middleware
     async def _middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.path == "/v1/channel":
+            return problem(404, "not_found")
         key = request.headers.get("Idempotency-Key")
         async with self.arrived:
             self.seen.append((request.method, request.rel_url.raw_path, key))

@@ -12,7 +12,7 @@ import trustme
 from aiohttp import web
 from msgspec.structs import replace
 
-from coterie.client import base_client
+from coterie.client import base_client, transport
 from coterie.client.aio import Client
 from coterie.client.clock import now_ms
 from coterie.client.core import Policy
@@ -61,8 +61,9 @@ async def test_every_write_except_renewals_has_its_own_key() -> None:
     assert keys[0] != keys[2]
 
 
-async def test_aiohttp_does_not_repeat_requests_by_itself() -> None:
+async def test_aiohttp_does_not_repeat_requests_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would repeat a DELETE, and report that nothing was sent."""
+    monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
     asked: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -259,7 +260,7 @@ async def test_a_response_without_a_json_object_is_an_indefinite_error(body: byt
 
 async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before it fills the memory."""
-    monkeypatch.setattr(base_client, "ANSWER_BYTES_MAX", 100_000)
+    monkeypatch.setattr(transport, "ANSWER_BYTES_MAX", 100_000)
     sent = 0
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -76,8 +76,8 @@ async def test_too_few_are_a_refusal_and_a_loss_is_one() -> None:
     async with (
         running_node() as node,
         Client(node.endpoint) as client,
-        client.session() as session,
     ):
+        session = await client.session().open()
         with pytest.raises(BarrierIncomplete) as refusal:
             await session.barrier("phase", 2, wait=0).acquire()
         assert (refusal.value.size, refusal.value.present) == (2, 0)

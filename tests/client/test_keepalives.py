@@ -68,8 +68,11 @@ async def test_sessions_that_are_due_together_share_a_request(place: ServedNode)
         assert told == []
 
 
-async def test_only_the_expired_session_is_lost(place: ServedNode) -> None:
-    """The others are renewed."""
+async def test_only_the_expired_session_is_lost(
+    place: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The others are renewed. Without pushes, the renewal reports it."""
+    monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
     async with Counting(place.endpoint) as client:
         sessions = [await client.session(ttl="1s", owner="process").open() for _ in range(5)]
         await client.close_session(sessions[2].id)

@@ -37,7 +37,7 @@ def test_the_sdk_needs_only_aiohttp_and_msgspec() -> None:
     loaded = loaded_by("from coterie import Client, SyncClient, LockLost, fencing")
     assert not loaded & set(NOT_OURS)
     rooms = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
-    assert rooms == {"client", "durations", "errors", "fencing", "keepalive"}
+    assert rooms == {"api", "client", "durations", "errors", "fencing", "keepalive", "websocket"}
 
 
 @pytest.mark.parametrize("name", coterie.__all__)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coterie.client import base_client, core, fifos, holdings
+from coterie.client import channel, core, fifos, holdings, transport
 from coterie.client.aio import Client
 from coterie.client.core import Policy
 from coterie.client.session import Session
@@ -22,6 +22,7 @@ from coterie.testing.local_node import LocalNode
 from tests.client.network import Way
 
 HURRIED = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
+PATIENT = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
 DEADLINE_S = 30.0
 
 pytestmark = pytest.mark.both_loops
@@ -163,10 +164,12 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
         ends.append(sock)
 
     monkeypatch.setattr(Connection, "connection_made", served)
-    monkeypatch.setattr(base_client, "keep_alive", kept)
-    async with Client(node.http, policy=HURRIED) as client:
+    monkeypatch.setattr(transport, "keep_alive", kept)
+    monkeypatch.setattr(channel, "keep_alive", kept)
+    async with Client(node.http, policy=PATIENT) as client:
         await client.cluster()
-        assert len(ends) == 2
+        await client.call(core.Request("GET", "/readyz"))  # Not on the channel.
+        assert len(ends) == 4
         for end in ends:
             idle_s = end.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
             every_s = end.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL)
@@ -234,8 +237,7 @@ async def test_a_new_client_leaves_a_first_node_that_hangs(
     async with near.session() as session:
         await session.lock("orders").acquire()
     await near.tube("mail").put("hello")
-    patient = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
-    async with Client(f"{way.endpoint},{node.http}", policy=patient) as client:
+    async with Client(f"{way.endpoint},{node.http}", policy=PATIENT) as client:
         async with asyncio.timeout(DEADLINE_S):
             await ask(client)
         assert way.opened == 1

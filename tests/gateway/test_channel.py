@@ -18,7 +18,7 @@ from coterie.http.limits import BUFFERS
 from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi, until
-from tests.http.test_websocket import masked
+from tests.test_websocket import masked
 
 ACQUIRE = "POST /v1/locks/l/acquire"
 both_encodings = pytest.mark.parametrize("protocol", [JSON, CBOR])

@@ -1,6 +1,6 @@
-"""Send single requests to a cluster from asyncio, through aiohttp.
+"""Send single requests to a cluster from asyncio.
 
-`core.py` decides which node to ask, and whether to repeat a request. This module does the I/O.
+`core.py` decides which node to ask, and whether to repeat a request. `transport.py` does the I/O.
 """
 
 from __future__ import annotations
@@ -8,12 +8,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import socket
 import ssl
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Protocol, Self, TypeAlias, TypeVar, cast
+from typing import Any, Protocol, Self, TypeVar, cast
 from urllib.parse import urlencode
 
 import aiohttp
@@ -24,19 +23,13 @@ from coterie.client.authorization import authorization
 from coterie.client.backoff import Backoff
 from coterie.client.clock import now_ms
 from coterie.client.core import (
-    ANSWER_BYTES_MAX,
     DEFAULT_ENDPOINTS,
-    Breakage,
     Call,
     ClientClosed,
-    Done,
     Endpoints,
-    Failed,
     Policy,
     Request,
     Response,
-    Send,
-    Step,
     error_of,
     is_refused,
     new_key,
@@ -58,10 +51,9 @@ from coterie.client.responses import (
     RenewedSession,
     TokenCheck,
 )
+from coterie.client.transport import Subscriber, Transport, read_body
 from coterie.client.watching import EventStream, WatchItem
-from coterie.durations import roughly
 from coterie.errors import CoterieError, Indefinite, Refused
-from coterie.keepalive import keep_alive
 
 # `_outcome` repeats an abandoned request with this wait, and pauses between two attempts.
 OUTCOME_WAIT_MS = 500
@@ -72,7 +64,6 @@ CLOSE_PAUSE_S = 1.0
 CLOSE_TIMEOUT_MS = 3_000
 
 T = TypeVar("T")
-RawResponse: TypeAlias = tuple[int, Mapping[str, str], bytes]
 
 # Objects of the parent process of a fork. Collecting them would warn that they were not closed.
 _PARENTS: list[object] = []
@@ -107,13 +98,9 @@ class BaseClient:
         self._clock = clock
         self._pid = os.getpid()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
-        # By endpoint: functions that cancel its watches and waiting requests. The keys are
-        # Idempotency-Keys if the requests have one.
-        self._polls: dict[str, dict[object, Callable[[], object]]] = {}
         self._background: set[asyncio.Task[Any]] = set()
         self._keepalives = KeepaliveBatcher(self._send_keepalives)
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._http: aiohttp.ClientSession | None = None
+        self._own_transport: Transport | None = None
         self._closing: asyncio.Task[None] | None = None
         self._is_closed = False
         # Tasks that close sessions which could not be closed in time.
@@ -152,12 +139,11 @@ class BaseClient:
                 await asyncio.wait(self._background, timeout=left_ms / 1_000)
         finally:
             self._is_closed = True
-            http, self._http = self._http, None
             left = [*self._background, *self._late, *self._keepalives.close()]
             for task in left:
                 task.cancel()
-            if http is not None:
-                await http.close()
+            if self._own_transport is not None:
+                await self._own_transport.close()
             await asyncio.gather(*left, return_exceptions=True)
 
     @property
@@ -444,10 +430,11 @@ class BaseClient:
             timeout = aiohttp.ClientTimeout(
                 sock_connect=self._policy.connect_ms / 1_000, sock_read=silent_ms / 1_000
             )
-            polls, watch = self._polls.setdefault(endpoint, {}), object()
+            transport = self._transport()
+            polls, watch, began = transport.polls[endpoint], object(), transport.loop.time()
             try:
                 async with asyncio.timeout(self._policy.attempt_ms / 1_000):
-                    opening = await self._connections().get(
+                    opening = await transport.pool().get(
                         url,
                         headers=authorization(self._token),
                         timeout=timeout,
@@ -456,7 +443,7 @@ class BaseClient:
                 async with opening as response:
                     polls[watch] = response.close
                     if response.status != 200:
-                        body = await _read(response)
+                        body = await read_body(response)
                         error = error_of(response.status, problem_in(body), endpoint)
                         if not error.retryable:
                             raise error
@@ -467,7 +454,7 @@ class BaseClient:
                             for item in stream.feed(data):
                                 yield item
             except TimeoutError:
-                self._node_is_silent(endpoint)
+                transport.node_is_silent(endpoint, began)
             except (aiohttp.ClientError, OSError):
                 # The next node continues after the last event.
                 pass
@@ -499,25 +486,9 @@ class BaseClient:
         limit_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         deadline_ms = self._clock() + limit_ms + request.wait_ms
         call = Call(request, self._endpoints, policy, backoff, deadline_ms)
-        if not request.may_overlap:
+        if not self._endpoints.has_answered and not request.may_overlap:
             await self._find_node()
-        attempts: dict[asyncio.Task[RawResponse], Send] = {}
-        step = call.begin(self._clock())
-        try:
-            while not isinstance(step, Done | Failed):
-                if isinstance(step, Send):
-                    attempts[self._start(step, request)] = step
-                step = await self._next(call, attempts, step.pause_ms)
-            for slower in attempts.values():
-                self._node_is_silent(slower.endpoint)
-        finally:
-            for attempt in attempts:
-                attempt.cancel()
-            if attempts:
-                await asyncio.gather(*attempts, return_exceptions=True)
-        if isinstance(step, Failed):
-            raise step.error
-        return step.answer
+        return await self._transport().run(call, request)
 
     async def _long_poll(
         self,
@@ -590,35 +561,13 @@ class BaseClient:
         """Close this session when the client is closed."""
         self._sessions.add(session)
 
+    def _subscribe(self, id: str, session: Subscriber) -> None:
+        """Pass the pushes of a session to it."""
+        self._transport().subscribers[id] = session
+
     def _keepalive_batcher(self) -> KeepaliveBatcher:
         self._forget_parent()
         return self._keepalives
-
-    async def _next(
-        self, call: Call, attempts: dict[asyncio.Task[RawResponse], Send], pause_ms: int | None
-    ) -> Step:
-        """Wait until an attempt ends or the pause is over, and return the next step."""
-        pause_s = None if pause_ms is None else pause_ms / 1_000
-        if not attempts:
-            assert pause_s is not None
-            await asyncio.sleep(pause_s)
-            return call.resumed(self._clock())
-        done, _ = await asyncio.wait(attempts, timeout=pause_s, return_when=asyncio.FIRST_COMPLETED)
-        if not done:
-            return call.resumed(self._clock())
-        attempt = done.pop()
-        sent = attempts.pop(attempt)
-        try:
-            status, headers, body = attempt.result()
-        except asyncio.CancelledError:
-            return call.broke(sent, "lost", "the response was overdue", self._clock())
-        except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            why = _reason(error) or f"no response within {roughly(sent.timeout_ms)}"
-            how = _breakage(error)
-            if how != "lost":
-                self._node_is_silent(sent.endpoint)
-            return call.broke(sent, how, why, self._clock())
-        return call.answered(sent, status, headers, body, self._clock())
 
     async def _find_node(self) -> None:
         """Skip nodes that do not respond, before a request that is sent to one node only."""
@@ -629,70 +578,18 @@ class BaseClient:
                     Request("GET", "/livez"), timeout_ms=self._policy.connect_ms, policy=once
                 )
 
-    def _start(self, step: Send, request: Request) -> asyncio.Task[RawResponse]:
-        """Start an attempt.
-
-        An attempt that waits is cancelled when its node stops responding to other requests: another node
-        may have the response already.
-        """
-        attempt = asyncio.get_running_loop().create_task(self._exchange(step))
-        if request.wait_ms:
-            polls, key = self._polls.setdefault(step.endpoint, {}), request.key or attempt
-            polls[key] = attempt.cancel
-
-            def forget(_: object) -> None:
-                if polls.get(key) == attempt.cancel:
-                    del polls[key]
-
-            attempt.add_done_callback(forget)
-        return attempt
-
-    async def _exchange(self, step: Send) -> RawResponse:
-        """Send one HTTP request and read the response."""
-        timeout = aiohttp.ClientTimeout(
-            total=step.timeout_ms / 1_000, sock_connect=step.connect_ms / 1_000
-        )
-        async with self._connections().request(
-            step.method,
-            # Encoded already: aiohttp would decode quoted slashes and dots in names.
-            URL(step.endpoint + step.path, encoded=True),
-            headers=authorization(self._token) | step.headers,
-            data=step.body,
-            timeout=timeout,
-            allow_redirects=False,
-        ) as response:
-            return response.status, response.headers, await _read(response)
-
-    def _repeat(self, key: str) -> None:
-        """Send a waiting request again, because its response seems to be lost."""
-        for polls in self._polls.values():
-            if (cancel := polls.pop(key, None)) is not None:
-                cancel()
-
-    def _node_is_silent(self, endpoint: str) -> None:
-        """Move requests that wait at a node without a timely response to the next node.
-
-        The node's name is resolved again.
-        """
-        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
-            self._http.connector.clear_dns_cache()
-        polls = self._polls.get(endpoint, {})
-        while polls:
-            polls.popitem()[1]()
-
     def _forget_parent(self) -> None:
         """In a forked process, replace connections and tasks: they belong to the parent process."""
         if os.getpid() != self._pid:
             _PARENTS.append(
-                (self._http, self._background, self._polls, self._keepalives, self._closing)
+                (self._own_transport, self._background, self._keepalives, self._closing)
             )
-            self._http, self._background, self._polls = None, set(), {}
+            self._own_transport, self._background, self._closing = None, set(), None
             self._keepalives = KeepaliveBatcher(self._send_keepalives)
-            self._closing, self._loop = None, None
             self._pid = os.getpid()
 
-    def _connections(self) -> aiohttp.ClientSession:
-        """Return the connection pool.
+    def _transport(self) -> Transport:
+        """Return the connections.
 
         Raises:
             ClientClosed: the client was closed.
@@ -701,68 +598,10 @@ class BaseClient:
         self._forget_parent()
         if self._is_closed:
             raise ClientClosed
-        loop = asyncio.get_running_loop()
-        if self._loop is None:
-            self._loop = loop
-        elif self._loop is not loop:
+        if self._own_transport is None:
+            self._own_transport = Transport(self._endpoints, self._clock, self._tls, self._token)
+        elif self._own_transport.loop is not asyncio.get_running_loop():
             raise RuntimeError(
                 "the client belongs to another event loop; create one client per event loop"
             )
-        if self._http is None:
-            # Every call has its own time limit, and no call should wait for a free connection.
-            self._http = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(
-                    limit=0,
-                    ssl=True if self._tls is None else self._tls,
-                    socket_factory=_socket,
-                ),
-                timeout=aiohttp.ClientTimeout(total=None),
-                # Proxies may set cookies; the API does not use them.
-                cookie_jar=aiohttp.DummyCookieJar(),
-            )
-            # aiohttp would repeat a DELETE by itself, and the error of the second attempt would say that
-            # nothing was sent.
-            self._http._retry_connection = False
-        return self._http
-
-
-def _socket(address: tuple[Any, ...]) -> socket.socket:
-    family, kind, protocol, _, _ = address
-    made = socket.socket(family, kind, protocol)
-    keep_alive(made)
-    return made
-
-
-async def _read(response: aiohttp.ClientResponse) -> bytes:
-    """Return the body of a response.
-
-    Raises:
-        ConnectionError: the body is larger than a node's can be.
-    """
-    parts: list[bytes] = []
-    size = 0
-    async for part in response.content.iter_any():
-        size += len(part)
-        if size > ANSWER_BYTES_MAX:
-            raise ConnectionError(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
-        parts.append(part)
-    return b"".join(parts)
-
-
-def _reason(error: Exception) -> str:
-    """Return a short reason for an error. The caller adds the address."""
-    if not isinstance(error, aiohttp.ClientConnectorError) or isinstance(
-        error, aiohttp.ClientSSLError
-    ):
-        return str(error)
-    number = error.os_error.errno
-    # Numbers below 0 are errors of name resolution, which have their own text.
-    reason = os.strerror(number) if number and number > 0 else error.os_error.strerror
-    return reason.lower() if reason else str(error)
-
-
-def _breakage(error: Exception) -> Breakage:
-    """Return how an exchange failed. Without a connection, nothing was sent."""
-    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
-        return "unsent"
-    return "late" if isinstance(error, TimeoutError) else "lost"
+        return self._own_transport

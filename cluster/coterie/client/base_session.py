@@ -14,6 +14,7 @@ from typing import Any, Literal, Self
 import msgspec
 
 from coterie.client.base_client import BaseClient
+from coterie.client.channel import Push
 from coterie.client.core import Request, Response, is_refused, path_of, value_of
 from coterie.client.held import Held, State
 from coterie.client.lease import Lease, Renewal
@@ -28,6 +29,8 @@ SESSION_ENDED = frozenset({"session_expired", "session_not_found"})
 # Time limit for closing a session, and for one whose renewals have failed.
 CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
+# After the push of a grant, its response has this time to arrive on another connection.
+RESPONSE_LAG_S = 0.3
 
 
 class LocalLock:
@@ -177,6 +180,7 @@ class BaseSession:
             lost_codes=SESSION_ENDED,
             on_state=self._on_state,
         )
+        self.client._subscribe(self._id, self)
         self.client._keepalive_batcher().add(self._own_renewer)
         self._own_renewer.start()
         self.client._close_at_end(self)
@@ -340,13 +344,43 @@ class BaseSession:
         for name, count in Counter(acquiring.values()).items():
             if waits[name] < count:
                 for key in [key for key, wanted in acquiring.items() if wanted == name]:
-                    self.client._repeat(key)
+                    self.client._transport().repeat(key)
         self._holds_revision = found.holds_revision
 
     def _on_revision(self, revision: int, timeout_ms: int) -> None:
         """Compare in the background if other clients have changed what the session holds."""
         if revision != self._holds_revision:
-            self._in_background(asyncio.get_running_loop().create_task(self._compare(timeout_ms)))
+            self._compare_soon(timeout_ms)
+
+    def _compare_soon(self, timeout_ms: int) -> None:
+        self._in_background(asyncio.get_running_loop().create_task(self._compare(timeout_ms)))
+
+    def _on_pushes(self, pushes: list[Push]) -> None:
+        """React now to changes that the next renewal would report."""
+        renewer = self._renewer
+        if renewer.state == "lost":
+            return
+        granted, taken = set(), set()
+        for name, data in pushes:
+            if name in {"expired", "closed"}:
+                renewer.was_refused = True
+                renewer.lose(f"session {self._id} {'has' if name == 'expired' else 'was'} {name}")
+                return
+            if name == "expiring":
+                renewer.renew_early()
+            elif name == "granted":
+                granted.add(data["name"])
+            elif name in {"released", "revoked", "lost"}:
+                taken.add(data["token"])
+        if taken and any(each._grant and taken & each._tokens(each._grant) for each in self._held):
+            self._compare_soon(renewer.lease.interval_ms)
+        if keys := {key for key, name in self._acquiring.items() if name in granted}:
+            renewer.loop.call_later(RESPONSE_LAG_S, self._expect_responses, keys)
+
+    def _expect_responses(self, keys: set[str]) -> None:
+        """Compare if a request still waits although the session has got a grant of its object."""
+        if keys & self._acquiring.keys() and self._renewer.state != "lost":
+            self._compare_soon(self._renewer.lease.interval_ms)
 
 
 class _Hold(msgspec.Struct, frozen=True):

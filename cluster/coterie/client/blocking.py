@@ -13,7 +13,7 @@ import ssl
 import threading
 from collections.abc import Iterable, Mapping
 from queue import Empty, SimpleQueue
-from typing import TypeAlias, cast
+from typing import cast
 from urllib.parse import urlsplit
 
 from coterie.client.authorization import authorization
@@ -21,12 +21,13 @@ from coterie.client.backoff import Backoff
 from coterie.client.clock import now_ms
 from coterie.client.core import (
     ANSWER_BYTES_MAX,
-    Breakage,
+    Broken,
     Call,
     Done,
     Endpoints,
     Failed,
     Policy,
+    RawResponse,
     Request,
     Response,
     Send,
@@ -37,8 +38,6 @@ from coterie.errors import CoterieError, Refused, Timeout
 
 # Attempts have their own time limits, but resolving a name can take longer.
 OVERTIME_MS = 500
-
-RawResponse: TypeAlias = tuple[int, Mapping[str, str], bytes]
 
 
 class BlockingClient:
@@ -97,7 +96,7 @@ class BlockingClient:
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
-        ended: SimpleQueue[tuple[Send, RawResponse | _Broken]] = SimpleQueue()
+        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
         step = call.begin(now_ms())
         while not isinstance(step, Done | Failed):
             if isinstance(step, Send):
@@ -111,7 +110,7 @@ class BlockingClient:
                     raise Timeout("no response in time; check the name service") from None
                 step = call.resumed(now_ms())
                 continue
-            if isinstance(outcome, _Broken):
+            if isinstance(outcome, Broken):
                 step = call.broke(sent, outcome.how, outcome.why, now_ms())
             else:
                 step = call.answered(sent, *outcome, now_ms())
@@ -119,17 +118,17 @@ class BlockingClient:
             raise step.error
         return step.answer
 
-    def _attempt(self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | _Broken]]) -> None:
+    def _attempt(self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | Broken]]) -> None:
         try:
             ended.put((step, self._exchange(step)))
-        except _Broken as broken:
+        except Broken as broken:
             ended.put((step, broken))
 
     def _exchange(self, step: Send) -> RawResponse:
         """Send one HTTP request on a new connection, and read the response.
 
         Raises:
-            _Broken: the response is missing or incomplete.
+            Broken: the response is missing or incomplete.
         """
         until_ms = now_ms() + step.timeout_ms
         url = urlsplit(step.endpoint)
@@ -144,14 +143,14 @@ class BlockingClient:
             while part := response.read1(65_536):
                 body += part
                 if len(body) > ANSWER_BYTES_MAX:
-                    raise _Broken("lost", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+                    raise Broken("lost", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
                 connected.settimeout(_left_s(until_ms))
             if response.length:
-                raise _Broken("lost", "the connection was closed in the middle of the response")
+                raise Broken("lost", "the connection was closed in the middle of the response")
         except TimeoutError as error:
-            raise _Broken("late", f"no response within {roughly(step.timeout_ms)}") from error
+            raise Broken("late", f"no response within {roughly(step.timeout_ms)}") from error
         except (OSError, http.client.HTTPException, ValueError) as error:
-            raise _Broken("lost", _reason(error)) from error
+            raise Broken("lost", _reason(error)) from error
         finally:
             connection.close()
         return response.status, cast("Mapping[str, str]", response.headers), body
@@ -162,9 +161,9 @@ class BlockingClient:
         try:
             made = socket.create_connection((host, port), step.connect_ms / 1_000)
         except TimeoutError as error:
-            raise _Broken("unsent", f"no connection within {step.connect_ms} ms") from error
+            raise Broken("unsent", f"no connection within {step.connect_ms} ms") from error
         except OSError as error:
-            raise _Broken("unsent", _reason(error)) from error
+            raise Broken("unsent", _reason(error)) from error
         # The header and the body are sent separately.
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         made.settimeout(_left_s(until_ms))
@@ -175,15 +174,7 @@ class BlockingClient:
             return context.wrap_socket(made, server_hostname=host)
         except OSError as error:
             made.close()
-            raise _Broken("unsent", _reason(error)) from error
-
-
-class _Broken(Exception):
-    """An exchange without a complete response."""
-
-    def __init__(self, how: Breakage, why: str):
-        self.how = how
-        self.why = why
+            raise Broken("unsent", _reason(error)) from error
 
 
 def _left_s(until_ms: int) -> float:

@@ -197,6 +197,17 @@ class Failed(msgspec.Struct, frozen=True):
 
 Step = Send | Pause | Done | Failed
 Breakage = Literal["unsent", "lost", "late"]
+RawResponse = tuple[int, Mapping[str, str], bytes]
+"""Status, headers and body."""
+
+
+class Broken(Exception):
+    """An attempt has ended without a response; see `Call.broke`."""
+
+    def __init__(self, how: Breakage, why: str):
+        super().__init__(why)
+        self.how: Breakage = how
+        self.why = why
 
 
 def new_key() -> str:

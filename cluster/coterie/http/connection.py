@@ -10,6 +10,7 @@ so that both parsers never have to agree on where the next request begins.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -357,7 +358,7 @@ class Connection(asyncio.Protocol):
 
     def send(self, data: bytes) -> None:
         """Send data, unless the connection is closing."""
-        if not self._is_ending:
+        if not self._is_ending and not self._stream.is_closing():
             self._stream.write(data)
 
     def set_idle(self, is_idle: bool) -> None:
@@ -601,7 +602,8 @@ class Connection(asyncio.Protocol):
             stream.close()
             return
         if stream.can_write_eof():
-            stream.write_eof()
+            with contextlib.suppress(OSError):  # The client has disconnected.
+                stream.write_eof()
         if self._is_reading_held:
             self._is_reading_held = False
             stream.resume_reading()

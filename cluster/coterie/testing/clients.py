@@ -13,6 +13,7 @@ from coterie.client.base_client import Closeable
 from coterie.client.core import Policy, Request, Response
 from coterie.client.session import Session
 from coterie.client.sync.client import SyncClient
+from coterie.client.transport import Subscriber
 from coterie.client.watching import WatchItem
 from coterie.errors import Timeout
 
@@ -134,6 +135,9 @@ class VirtualClient(Client):
         super()._close_at_end(session)
         assert isinstance(session, Session)
         self.way.add(session)
+
+    def _subscribe(self, id: str, session: Subscriber) -> None:
+        """Ignore pushes: the test decides when a client notices a change."""
 
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None

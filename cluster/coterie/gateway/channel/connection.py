@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from coterie import websocket
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
     CANCEL,
@@ -27,7 +28,6 @@ from coterie.gateway.channel.messages import Item
 from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, Plan
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.requests import ParsedRequest
-from coterie.http import websocket
 from coterie.http.connection import UNREAD_BYTES_HIGH, Connection
 from coterie.http.limits import BUFFERS, UNCOUNTED_BYTES
 from coterie.node.pending import Reply, RequestAnswered

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 import structlog
 
+from coterie import websocket
 from coterie.api.channel import CBOR, JSON, PATH
 from coterie.gateway import replies
 from coterie.gateway.channel.connection import Channel
@@ -18,9 +19,9 @@ from coterie.gateway.exchange import ApiHandler, Plan, UnknownRoute
 from coterie.gateway.replies import Problem
 from coterie.gateway.requests import bad_request
 from coterie.gateway.routes import Stream
-from coterie.http import browsers, websocket
+from coterie.http import browsers
 from coterie.http.connection import CACHED_HEAD_BYTES_MAX, CACHED_HEADS_MAX, Connection
-from coterie.http.heads import BadHead, Head
+from coterie.http.heads import Head
 
 _TURNS_S: Final = 0.005
 """Time for the operations of all channels in each iteration of the event loop."""
@@ -64,13 +65,18 @@ class ChannelHandler:
         # Browsers let any page open a WebSocket to any address.
         if reason := browsers.refusal(head, self._context.hosts, reads_are_safe=False):
             problem = Problem("cross_site", reason, {"field": reason.partition(":")[0]})
+        elif head.method != "GET" or head.length or head.is_last:
+            problem = bad_request(
+                "Upgrade",
+                "expected a WebSocket handshake: GET, with HTTP/1.1 and Connection: Upgrade",
+            )
         elif self._context.is_draining:
             problem = Problem("shutting_down", "this node is shutting down; use another node")
         else:
             try:
-                response, chosen = websocket.accept(head, (JSON, CBOR))
+                response, chosen = websocket.accept(head.fields, (JSON, CBOR))
                 return Handshake(self, response, head.field(b"authorization"), chosen == CBOR)
-            except BadHead as error:
+            except ValueError as error:
                 problem = bad_request(*str(error).split(": ", 1))
                 problem.headers = {"Sec-WebSocket-Version": "13"}
         return UnknownRoute(self.site, problem, cbor=False)

@@ -10,10 +10,10 @@ from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
 
+from coterie import websocket
 from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
 from coterie.gateway import replies
 from coterie.gateway.replies import Response
-from coterie.http import websocket
 from coterie.wire import cbor
 
 B = TypeVar("B")

@@ -1,6 +1,6 @@
-"""The server's side of a WebSocket, without I/O and without extensions.
+"""WebSocket handshakes and frames for nodes and clients, without I/O and without extensions.
 
-Standard: RFC 6455, sections 4.2, 5 and 7.4.
+Standard: RFC 6455, sections 4, 5 and 7.4.
 """
 
 from __future__ import annotations
@@ -9,10 +9,8 @@ import base64
 import hashlib
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
-
-from coterie.http.heads import BadHead, Head
 
 # Opcodes.
 CONTINUATION: Final = 0
@@ -36,58 +34,88 @@ _KEY: Final = re.compile(rb"[A-Za-z0-9+/]{22}==")
 
 
 class BadMessage(ValueError):
-    """The client has violated the protocol. Close the connection with `code`."""
+    """The other side has violated the protocol. Close the connection with `code`."""
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(reason)
         self.code = code
 
 
-def accept(head: Head, subprotocols: Sequence[str]) -> tuple[bytes, str | None]:
-    """Return the response to an opening handshake, and the subprotocol if the client has offered any.
+def handshake(path: str, key: bytes, subprotocol: str, fields: Mapping[str, str]) -> bytes:
+    """Return the request of a client.
 
     Raises:
-        BadHead: the request is not a valid handshake. The message starts with the name of a field.
+        ValueError: a header field is not printable ASCII.
     """
-    fields = head.fields
+    if not all(value.isprintable() for value in fields.values()):
+        raise ValueError("a header field has a control character")
+    lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return (
+        f"GET {path} HTTP/1.1\r\n{lines}Upgrade: websocket\r\nConnection: Upgrade\r\n"
+        f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key.decode()}\r\n"
+        f"Sec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
+    ).encode("ascii")
+
+
+def is_accepted(head: bytes, key: bytes) -> bool:
+    """Return whether the head of a response accepts the handshake with this key."""
+    return head.startswith(b"HTTP/1.1 101") and _proof(key) in head
+
+
+def _proof(key: bytes) -> bytes:
+    return base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
+
+
+def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> tuple[bytes, str | None]:
+    """Return the response to an opening handshake, and the subprotocol if the client has offered any.
+
+    Args:
+        fields: of a GET request, by lower-case name.
+
+    Raises:
+        ValueError: the request is not a valid handshake. The message starts with the name of a field.
+    """
     if (
-        head.method != "GET"
-        or head.length
-        or head.is_last
-        or fields.get(b"upgrade", b"").lower() != b"websocket"
+        fields.get(b"upgrade", b"").lower() != b"websocket"
         or b"upgrade" not in fields.get(b"connection", b"").lower()
     ):
-        raise BadHead(
+        raise ValueError(
             "Upgrade: expected a WebSocket handshake; a proxy must pass on Upgrade and Connection"
         )
     if fields.get(b"sec-websocket-version") != b"13":
-        raise BadHead("Sec-WebSocket-Version: expected 13")
+        raise ValueError("Sec-WebSocket-Version: expected 13")
     key = fields.get(b"sec-websocket-key", b"")
     if not _KEY.fullmatch(key):
-        raise BadHead("Sec-WebSocket-Key: expected 16 bytes in base64")
-    digest = hashlib.sha1(key + _GUID, usedforsecurity=False).digest()
+        raise ValueError("Sec-WebSocket-Key: expected 16 bytes in base64")
     response = (
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        f"Sec-WebSocket-Accept: {base64.b64encode(digest).decode()}\r\n"
+        f"Sec-WebSocket-Accept: {_proof(key).decode()}\r\n"
     )
     chosen = None
-    if offered := head.field(b"sec-websocket-protocol"):
+    if offered := fields.get(b"sec-websocket-protocol", b"").decode("latin-1"):
         names = map(str.strip, offered.split(","))
         chosen = next((name for name in names if name in subprotocols), None)
         if chosen is None:
-            raise BadHead(f"Sec-WebSocket-Protocol: expected one of: {', '.join(subprotocols)}")
+            raise ValueError(f"Sec-WebSocket-Protocol: expected one of: {', '.join(subprotocols)}")
         response += f"Sec-WebSocket-Protocol: {chosen}\r\n"
     return f"{response}\r\n".encode(), chosen
 
 
-def frame(opcode: int, payload: bytes) -> bytes:
-    """Return a whole message as one frame."""
-    size = len(payload)
+def frame(opcode: int, payload: bytes, mask: bytes = b"") -> bytes:
+    """Return a whole message as one frame. A client needs four random bytes as `mask`."""
+    size, masked = len(payload), 0
+    if mask:
+        payload, masked = mask + _xor(payload, mask), _MASKED
     if size < 126:
-        return struct.pack("!BB", _FINAL | opcode, size) + payload
+        return struct.pack("!BB", _FINAL | opcode, masked | size) + payload
     if size < 1 << 16:
-        return struct.pack("!BBH", _FINAL | opcode, 126, size) + payload
-    return struct.pack("!BBQ", _FINAL | opcode, 127, size) + payload
+        return struct.pack("!BBH", _FINAL | opcode, masked | 126, size) + payload
+    return struct.pack("!BBQ", _FINAL | opcode, masked | 127, size) + payload
+
+
+def _xor(data: bytes | bytearray, mask: bytes | bytearray) -> bytes:
+    size = len(data)
+    return (int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
 
 
 def close_frame(code: int, reason: str) -> bytes:
@@ -96,15 +124,17 @@ def close_frame(code: int, reason: str) -> bytes:
 
 
 class FrameReader:
-    """Parses the frames of a client one at a time, so that the caller can limit its work.
+    """Parses frames one at a time, so that the caller can limit its work.
 
     Args:
         bytes_max: limit of a message, in any number of fragments.
+        is_masked: the frames are those of a client.
     """
 
-    __slots__ = ("_buffer", "_bytes_max", "_fragments", "_opcode")
+    __slots__ = ("_buffer", "_bytes_max", "_fragments", "_is_masked", "_opcode")
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, *, is_masked: bool = True) -> None:
+        self._is_masked = is_masked
         self._bytes_max = bytes_max
         self._buffer = bytearray()
         # The incomplete message.
@@ -133,8 +163,8 @@ class FrameReader:
         buffer = self._buffer
         if len(buffer) < 2:
             return None
-        if not buffer[1] & _MASKED:
-            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked")
+        if (buffer[1] >= _MASKED) != self._is_masked:
+            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked, and no others")
         # With a reserved bit, the opcode is unknown.
         opcode, is_final = buffer[0] & ~_FINAL, buffer[0] >= _FINAL
         size, at = buffer[1] & ~_MASKED, 2
@@ -144,11 +174,12 @@ class FrameReader:
                 return None
             size = int.from_bytes(buffer[2:at])
         self._check(opcode, is_final, size)
-        end = at + 4 + size
+        start = at + 4 if self._is_masked else at
+        end = start + size
         if len(buffer) < end:
             return None
-        mask = (buffer[at : at + 4] * (size // 4 + 1))[:size]
-        payload = (int.from_bytes(buffer[at + 4 : end]) ^ int.from_bytes(mask)).to_bytes(size)
+        data = buffer[start:end]
+        payload = _xor(data, buffer[at:start]) if self._is_masked else bytes(data)
         del buffer[:end]
         if is_final and opcode != CONTINUATION:
             return opcode, payload

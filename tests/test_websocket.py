@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.http import websocket
-from coterie.http.heads import BadHead, Head
-from coterie.http.websocket import BadMessage, FrameReader
+from coterie import websocket
+from coterie.websocket import BadMessage, FrameReader
 
 FIELDS = {
     b"upgrade": b"WebSocket",
@@ -26,15 +25,15 @@ def masked(first: int, payload: bytes) -> bytes:
 
 
 def test_a_handshake() -> None:
-    response, chosen = websocket.accept(Head("GET", "/", FIELDS, 0, False), ("a", "b"))
+    response, chosen = websocket.accept(FIELDS, ("a", "b"))
     assert b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n" in response
     assert chosen == "b"
 
 
 @pytest.mark.parametrize("field", FIELDS)
 def test_an_invalid_handshake_names_the_field(field: bytes) -> None:
-    with pytest.raises(BadHead, match=f"(?i){field.decode()}"):
-        websocket.accept(Head("GET", "/", FIELDS | {field: b"7"}, 0, False), ("a",))
+    with pytest.raises(ValueError, match=f"(?i){field.decode()}"):
+        websocket.accept(FIELDS | {field: b"7"}, ("a",))
 
 
 @pytest.mark.parametrize("size", [0, 125, 126, 65_535, 65_536])
