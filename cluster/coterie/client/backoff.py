@@ -23,10 +23,13 @@ class Backoff:
         self._first_ms = first_ms
         self._most_ms = most_ms
         self._last_ms = first_ms
-        self._rng = random.Random() if rng is None else rng
+        self._rng = rng
 
     def next_ms(self) -> int:
         """Return the next pause: at most three times the last one, and at most `most_ms`."""
+        if self._rng is None:
+            # Seeding takes as long as a whole call, and most calls have no pause.
+            self._rng = random.Random()
         drawn_ms = self._rng.randint(self._first_ms, max(self._first_ms, 3 * self._last_ms))
         self._last_ms = min(self._most_ms, drawn_ms)
         return self._last_ms

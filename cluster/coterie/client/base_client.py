@@ -268,7 +268,8 @@ class BaseClient:
             body["priority"] = priority
         path = path_of("locks", name, "acquire")
         request = Request("POST", path, body, key=new_key(), wait_ms=wait_ms)
-        return value_of(await self._long_poll(request, timeout_ms=timeout_ms), LockGrant)
+        send = self._long_poll if wait_ms else self.call
+        return value_of(await send(request, timeout_ms=timeout_ms), LockGrant)
 
     async def release(
         self, session: str, name: str, token: int, *, timeout_ms: int | None = None

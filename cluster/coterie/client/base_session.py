@@ -40,10 +40,11 @@ class LocalLock:
     exclude each other with this lock.
     """
 
-    __slots__ = ("__weakref__", "_lock", "_task")
+    __slots__ = ("__weakref__", "_lock", "_task", "_waiters")
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
+        self._waiters = 0
         self._task: weakref.ref[asyncio.Task[Any]] | None = None
 
     async def acquire(self, timeout_ms: int) -> bool:
@@ -56,12 +57,18 @@ class LocalLock:
         assert task is not None
         if self._lock.locked() and self._task is not None and self._task() is task:
             raise RuntimeError("this task already holds the lock")
-        try:
-            # Also if it is unlocked: it may have been handed to a task that has not run yet.
-            async with asyncio.timeout(max(0, timeout_ms) / 1_000):
-                await self._lock.acquire()
-        except TimeoutError:
-            return False
+        # If it is unlocked, it may have been handed to a task that has not run yet.
+        if self._lock.locked() or self._waiters:
+            self._waiters += 1
+            try:
+                async with asyncio.timeout(max(0, timeout_ms) / 1_000):
+                    await self._lock.acquire()
+            except TimeoutError:
+                return False
+            finally:
+                self._waiters -= 1
+        else:
+            await self._lock.acquire()
         self._task = weakref.ref(task)
         return True
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Container, Generator, Iterable, Mapping
+from functools import lru_cache
 from typing import Any, Literal, Protocol, TypeGuard, TypeVar
 from urllib.parse import quote
 
@@ -54,7 +55,7 @@ OVERDUE_TIMES = 4
 _PROBLEM_WORDS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
 )
-
+_decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -218,6 +219,7 @@ def new_key() -> str:
     return FINAL + os.urandom(16).hex()
 
 
+@lru_cache(maxsize=1024)
 def path_of(*parts: str) -> str:
     """Return `/v1/` and the parts. Each part is quoted, because names may contain slashes."""
     return "/v1/" + "/".join(quote(part, safe="") for part in parts)
@@ -262,31 +264,27 @@ class Endpoints:
     own writes even with stale reads. All calls of a client share this object.
 
     Attributes:
+        current: the current node.
         has_answered: the current node has responded since it became the current one.
     """
 
-    __slots__ = ("_at", "_typical_ms", "_urls", "has_answered")
+    __slots__ = ("_typical_ms", "_urls", "current", "has_answered")
 
     def __init__(self, urls: Iterable[str]):
         self._urls = tuple(urls)
-        self._at = 0
         self._typical_ms = 0.0
         self.has_answered = False
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
+        self.current = self._urls[0]
 
     def __len__(self) -> int:
         return len(self._urls)
 
-    @property
-    def current(self) -> str:
-        """The current node."""
-        return self._urls[self._at]
-
     def failed(self, url: str) -> None:
         """Continue with the next node, unless another call already has."""
         if url == self.current:
-            self._at = (self._at + 1) % len(self._urls)
+            self.current = self.next((url,)) or url
             self.has_answered = False
 
     def answered(self, url: str, slower: Container[str], took_ms: int | None) -> None:
@@ -298,7 +296,7 @@ class Endpoints:
             took_ms: duration of the request; None if it has waited.
         """
         if self.current in slower:
-            self._at = self._urls.index(url)
+            self.current = url
         self.has_answered |= url == self.current
         if took_ms is not None:
             self._typical_ms += (took_ms - self._typical_ms) / (4 if self._typical_ms else 1)
@@ -310,7 +308,8 @@ class Endpoints:
 
     def next(self, asked: Container[str]) -> str | None:
         """Return the next node that is not one of these, or None."""
-        order = (*self._urls[self._at :], *self._urls[: self._at])
+        at = self._urls.index(self.current)
+        order = (*self._urls[at:], *self._urls[:at])
         return next((url for url in order if url not in asked), None)
 
 
@@ -342,7 +341,7 @@ class Call:
 
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
-        return self.resumed(now_ms)
+        return self._send(self._endpoints.current, now_ms)
 
     def resumed(self, now_ms: int) -> Step:
         """Return the next step if no attempt has ended within `pause_ms`."""
@@ -389,20 +388,23 @@ class Call:
         self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
     ) -> Step:
         try:
-            decoded = msgspec.json.decode(body, type=dict[str, Any]) if body else {}
+            decoded = _decode_object(body) if body else {}
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             detail = f"{sent.endpoint}: invalid response: {error}"
             return self._again(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
         took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
         self._endpoints.answered(sent.endpoint, self._asked, took_ms)
-        in_progress_ms = (other.sent_ms for other in self._asked.values())
+        first_sent_ms = sent.sent_ms
+        if self._attempts > 1:
+            in_progress_ms = (other.sent_ms for other in self._asked.values())
+            first_sent_ms = min([sent.sent_ms, *in_progress_ms, *self._open_ms])
         return Done(
             Response(
                 status=status,
                 body=ResponseBody(decoded),
                 index=_number(headers, "Coterie-Index"),
                 endpoint=sent.endpoint,
-                first_sent_ms=min([sent.sent_ms, *in_progress_ms, *self._open_ms]),
+                first_sent_ms=first_sent_ms,
                 last_sent_ms=sent.sent_ms,
                 stale_ms=_number(headers, "Coterie-Stale-Ms"),
             )

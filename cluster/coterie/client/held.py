@@ -304,8 +304,10 @@ class Acquirable(Held):
         """Return the object or copy that has the grant with this token; None: the caller's grant."""
         if token is None:
             return self._own()
-        has_it = (each for each in self._all() if each._grant and each._grant.token == token)
-        return next(has_it, None)
+        for each in self._all():
+            if each._grant is not None and each._grant.token == token:
+                return each
+        return None
 
     async def _release_token(self, token: int) -> None:
         """Release the grant with this token, unless it was released or lost."""
@@ -321,12 +323,12 @@ class Acquirable(Held):
     async def _leave(self, error: BaseException | None) -> None:
         if self._grant is None:
             return
-        was_lost = self._state == "lost"
+        # An error of the block is more specific than a loss noticed by the release.
+        reports_loss = error is None or self._state == "lost"
         try:
             await self._release()
         except LockLost:
-            # An error of the block is more specific than a loss noticed by the release.
-            if was_lost or error is None:
+            if reports_loss:
                 raise
 
     async def _acquire(self, wait: Length | None) -> int:
@@ -349,6 +351,8 @@ class Acquirable(Held):
         return own
 
     def _own(self) -> Self:
+        if not self._copies:
+            return self
         return self._last([each for each in self._all() if each._grant is not None])
 
     def _all(self) -> list[Self]:

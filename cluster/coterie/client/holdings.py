@@ -115,7 +115,7 @@ class HeldBySession(Acquirable):
         if renewer.state == "lost":
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
             await asyncio.sleep(0)
-        renewer.demand()
+            renewer.demand()
         with CancelScope(renewer):
             local_locks = await self._acquire_locally(until_ms)
             grant = await self._resumed_grant() or await self._request_grant(until_ms, local_locks)
@@ -216,7 +216,7 @@ class HeldBySession(Acquirable):
         if self._scope is not None:
             self._scope.disarm()
         releasing = self._release_in_background(grant)
-        await asyncio.wait({releasing}, timeout=RELEASE_TIMEOUT_MS / 1_000)
+        await self.session.client._transport().wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
         if releasing.done() and not releasing.cancelled() and (refusal := releasing.result()):
             detail = f'{self.kind} "{self.name}" (token {grant.token}) was lost: {refusal.detail}'
             raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
@@ -230,9 +230,9 @@ class HeldBySession(Acquirable):
         """Release a grant, and retry until the session ends. Return a refusal that means a loss."""
         renewer = self._renewer
         request = self._release_request(grant)
-        while renewer.state != "lost":
+        while left_ms := renewer.left_ms:
             try:
-                await self.session.client.call(request, timeout_ms=max(1_000, renewer.left_ms))
+                await self.session.client.call(request, timeout_ms=max(1_000, left_ms))
             except CoterieError as error:
                 if is_refused(error):
                     return error if error.code in NOT_HELD else None
@@ -525,7 +525,7 @@ class Units(HeldBySession):
 class Claim(HeldBySession):
     """A ticket issued by another session.
 
-    The claim is lost when the issuer revokes the ticket, or ends. The next renewal reports this.
+    The claim is lost when the issuer revokes the ticket, or ends.
 
     Examples:
         >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")

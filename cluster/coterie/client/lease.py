@@ -30,7 +30,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from coterie.durations import roughly
 
 MARGIN_MS_MIN = 200
-# Only a renewal tells the client that something it holds was taken away.
+# Without pushes, only a renewal tells the client that something it holds was taken away.
 RENEWAL_INTERVAL_MS_MAX = 5_000
 
 LeaseState: TypeAlias = Literal["held", "grace", "lost"]

@@ -91,9 +91,9 @@ class Owner:
             return "its object was garbage-collected"
         if self._runner is None:
             return None
-        runner = self._runner()
-        if asyncio.isfuture(runner):
-            is_alive = not runner.done()
+        runner: Any = self._runner()
+        if not self._is_thread:
+            is_alive = runner is not None and not runner.done()
         else:
             # Not `is_alive`: if an exception interrupts it, as from a signal handler, Python 3.11 takes
             # a running thread for one that has ended.
@@ -423,8 +423,9 @@ class CancelScope:
         """
         if self._task is None:
             return
-        # The loop may have been too busy to check in time.
-        self._renewer.check()
+        if self._renewer.state != "held":
+            # The loop may have been too busy to check in time.
+            self._renewer.check()
         self._renewer.unlisten(self)
         task = self._unbind()
         if self._error is None:

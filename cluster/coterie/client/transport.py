@@ -76,8 +76,8 @@ class Exchange:
     def end(self, result: RawResponse | Broken | Exception) -> None:
         """Set the result, and wake the caller."""
         self.result, self.channel = result, None
-        if self.woken is not None and not self.woken.done():
-            self.woken.set_result(None)
+        if self.woken is not None:
+            _wake(self.woken)
 
     def cancel(self, how: Breakage = "lost", why: str = "the response was overdue") -> None:
         """End without a response, unless it has ended."""
@@ -218,6 +218,17 @@ class Transport:
         if polls.get(key) == exchange.cancel:
             del polls[key]
 
+    async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
+        """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
+        woken = self.loop.create_future()
+        task.add_done_callback(lambda _: _wake(woken))
+        alarm = self._alarm(self.loop.time() + timeout_s)
+        alarm.add(woken)
+        try:
+            await woken
+        finally:
+            alarm.discard(woken)
+
     def _alarm(self, at: float) -> set[asyncio.Future[None]]:
         """Return the set of futures that are completed soon after this loop time."""
         if at == math.inf:
@@ -231,8 +242,7 @@ class Transport:
 
     def _ring(self, tick: int) -> None:
         for woken in self._alarms.pop(tick):
-            if not woken.done():
-                woken.set_result(None)
+            _wake(woken)
 
     def repeat(self, key: str) -> None:
         """Send a waiting request again, because its response seems to be lost."""
@@ -339,6 +349,11 @@ class Transport:
             # nothing was sent.
             self._http._retry_connection = False
         return self._http
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)
 
 
 def _ended(exchanges: list[Exchange], now: float) -> Exchange | None:
