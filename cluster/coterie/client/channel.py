@@ -76,7 +76,7 @@ class Channel(asyncio.Protocol):
         self._used_at = loop.time()
         self._confirm_by = math.inf
         self._is_open = self._is_retired = self._is_closed = False
-        self._timer = loop.call_later(open_s, self._fail, "no handshake in time")
+        self._timer = loop.call_later(open_s, self._time_out)
         self.closed: asyncio.Future[None] = loop.create_future()
         # Not with the loop's task factory: an eager task could fail before the first request is added.
         self.opening = asyncio.Task(self._connect(), loop=loop)
@@ -178,6 +178,9 @@ class Channel(asyncio.Protocol):
         self._fail("the connection was closed" if exc is None else str(exc))
         if not self.closed.done():
             self.closed.set_result(None)
+
+    def _time_out(self) -> None:
+        self._fail("no handshake in time")
 
     def _fail(self, why: str) -> None:
         """Close. If the channel has never worked, the node or a proxy may not support it."""
