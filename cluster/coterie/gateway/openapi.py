@@ -364,7 +364,8 @@ _DESCRIPTION: Final = (
     "stable, `definite` means that the operation certainly did not happen, `retryable` that it may "
     "succeed later. A write with an `Idempotency-Key` takes effect once, even if it is repeated at other "
     "nodes; a refused write is tried again with each repeat. Tokens are fencing tokens, which always "
-    "increase in the whole cluster."
+    "increase in the whole cluster. The WebSocket `/v1/channel` carries the same operations; see "
+    "the page Channel protocol of the documentation."
 )
 
 _TAGS: Final[Mapping[str, str]] = {

@@ -991,7 +991,7 @@ class SyncBarrier(SyncHeldBySession):
 class SyncClaim(SyncHeldBySession):
     """A ticket issued by another session.
 
-    The claim is lost when the issuer revokes the ticket, or ends. The next renewal reports this.
+    The claim is lost when the issuer revokes the ticket, or ends.
 
     Examples:
         >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
