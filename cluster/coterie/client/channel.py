@@ -85,7 +85,12 @@ class Channel(asyncio.Protocol):
 
     def has_room(self, now: float) -> bool:
         """Return whether it accepts another request."""
-        if now > self._confirm_by or (not self._exchanges and now > self._used_at + IDLE_S):
+        if now > self._confirm_by:
+            self._confirm_by = math.inf
+            if not self.heard_at:
+                self._transport.use_http(self.endpoint)
+            self.retire()
+        elif not self._exchanges and now > self._used_at + IDLE_S:
             self.retire()
         return not self._is_retired and len(self._exchanges) < OPERATIONS_MAX
 
@@ -119,10 +124,11 @@ class Channel(asyncio.Protocol):
         return was_sent
 
     def suspect(self, since: float) -> None:
-        """Retire if the node has sent nothing since this time: the connection may be dead."""
-        if self._is_open and self.heard_at <= since:
-            if not self.heard_at:
-                self._transport.use_http(self.endpoint)
+        """Retire if the node has sent nothing since this time: the connection may be dead.
+
+        A new channel may only be waiting for an election. It stays if it confirms its cancellations.
+        """
+        if 0 < self.heard_at <= since:
             self.retire()
 
     def retire(self) -> None:
