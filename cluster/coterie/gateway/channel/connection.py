@@ -38,6 +38,9 @@ if TYPE_CHECKING:
 _TURN_STEPS: Final = 16
 """Frames and operations that a channel processes before the next channel has its turn."""
 
+_STEP_BYTES: Final = 1024
+"""Larger bodies, such as batches, count as several steps."""
+
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
 
@@ -115,15 +118,20 @@ class Channel:
 
     def take_turn(self) -> bool:
         """Do a limited amount of work; return whether there is more."""
+        left = _TURN_STEPS
         try:
-            for _ in range(_TURN_STEPS):
+            while left > 0:
+                left -= 1
                 if self._is_closed or self.connection.is_writing_held:
                     return False
                 if self.postponed:
                     self.postponed.popleft()()
                 elif self._items:
-                    self._start(self._items.popleft())
+                    item = self._items.popleft()
+                    left -= len(item.body) // _STEP_BYTES
+                    self._start(item)
                 elif (frame := self._frames.next()) is not None:
+                    left -= len(frame[1]) // UNREAD_BYTES_HIGH
                     self._receive(*frame)
                 else:
                     self.connection.hold_reading(False)
