@@ -9,7 +9,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from coterie.api.channel import CBOR, DRAINED, ITEMS_MAX, JSON, OPERATIONS_MAX
+from coterie.api.channel import CBOR, DRAINED, ITEMS_MAX, JSON, OPERATIONS_MAX, WATCHES_MAX
 from coterie.api.sessions import KeepAlive
 from coterie.gateway import exchange
 from coterie.gateway.channel import connection
@@ -218,10 +218,10 @@ async def test_only_an_idle_channel_times_out(make_api: MakeApi) -> None:
     assert await busy.session()
 
 
-async def test_a_channel_cannot_use_up_the_limit_of_keepalives(make_api: MakeApi) -> None:
-    api = await make_api(keepalives_max=OPERATIONS_MAX + 1)
+async def test_a_channel_cannot_use_up_the_limits_of_the_node(make_api: MakeApi) -> None:
+    api = await make_api(requests_max=OPERATIONS_MAX + 1)
     flood, other = await ChannelClient.open(api), await ChannelClient.open(api)
-    call = f"POST /v1/sessions/{await other.session()}/keepalive"
+    call = "GET /v1/locks"
     api.node.is_silent = True
     await flood.send(*([id, call] for id in range(1, ITEMS_MAX + 1)))
     assert (await flood.next(ITEMS_MAX))[1]["code"] == "overloaded"
@@ -229,6 +229,34 @@ async def test_a_channel_cannot_use_up_the_limit_of_keepalives(make_api: MakeApi
     assert (await other.call(call)).status == 200
     await flood.socket.close()
     assert api.gateway.in_progress == 0
+
+
+async def test_a_channel_has_few_watches(api: Api) -> None:
+    channel = await ChannelClient.open(api)
+    await channel.send(*([id, "GET /v1/watch"] for id in range(1, WATCHES_MAX + 2)))
+    assert (await channel.next(WATCHES_MAX + 1))[1]["code"] == "overloaded"
+    await channel.send([1, "cancel"], [100, "GET /v1/watch"])
+    assert (await channel.next(100))[0] == "open"
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
+    api: Api, monkeypatch: pytest.MonkeyPatch, cancels: bool
+) -> None:
+    flood, other = await ChannelClient.open(api), await ChannelClient.open(api)
+    items = []
+    for id in range(1, 21):
+        items += [[id, "POST /v1/sessions/keepalive", {"sessions": ["s"] * 500}]]
+        items += [[id, "cancel"]] * cancels
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(LocalNode, "_seal", lambda _: None)
+        await flood.send(*items)
+        await until_true(lambda: api.node.taken and not api.gateway._handler._busy)
+        assert len(api.node.taken) == 3
+        await other.send([1, "POST /v1/sessions/s/keepalive"])
+        await until_true(lambda: len(api.node.taken) == 4)
+    api.node._seal()
+    assert (await flood.next(20))[0] in {200, 499}
 
 
 async def test_cancelled_commands_count_until_the_node_has_applied_them(
@@ -245,7 +273,9 @@ async def test_cancelled_commands_count_until_the_node_has_applied_them(
 
 
 @pytest.mark.parametrize(("count", "size", "ahead_max"), [(500, 1, 20), (16, 20_000, 2)])
-async def test_a_keepalive_overtakes_a_flood(api: Api, count: int, size: int, ahead_max: int) -> None:
+async def test_a_keepalive_overtakes_a_flood(
+    api: Api, count: int, size: int, ahead_max: int
+) -> None:
     other = await ChannelClient.open(api)
     [keeping] = server_side(api)
     flood = await ChannelClient.open(api)

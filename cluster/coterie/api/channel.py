@@ -21,6 +21,9 @@ OPERATIONS_MAX: Final = 512
 BODIES_BYTES_MAX: Final = 8 * 1024 * 1024
 """Sum of their request bodies."""
 
+WATCHES_MAX: Final = 32
+"""Watches among them."""
+
 ITEMS_MAX: Final = 1024
 MESSAGE_BYTES_MAX: Final = 1152 * 1024
 """Limits of one message from a client. There is room for the largest body of the API."""

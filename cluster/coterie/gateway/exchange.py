@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
+from coterie.api.base import Command
 from coterie.api.operations import BODY_BYTES_MAX
 from coterie.errors import CoterieError
 from coterie.gateway import rendering
@@ -55,6 +56,9 @@ _SLOW_S: Final = 0.02
 _SLOW_MAX: Final = 1_000
 _PAUSE: Final = 5
 """Interval between slow reads, as a multiple of their duration."""
+
+_ANONYMOUS_PATH_MAX: Final = 100
+"""Length of a path in the audit log if the client has no valid token."""
 
 _FORM: Final = "application/x-www-form-urlencoded"
 
@@ -351,13 +355,7 @@ class ApiExchange:
                 if getattr(command, "wait_ms", 0) > 0:
                     self._begin_wait()
                 self._enter(Lane.WAIT if self.waits else route.lane)
-                self._handle = self._context.node.submit(
-                    command,
-                    self._on_reply,
-                    timeout_ms=self._context.request_timeout_ms,
-                    key=key,
-                    fingerprint=fingerprint,
-                )
+                self._submit(command, key, fingerprint)
             elif isinstance(route, Read):
                 self._enter(route.lane)
                 stale_ms = service.stale_ms(request)
@@ -426,6 +424,15 @@ class ApiExchange:
                 f'Content-Encoding: "{encoding[:40]}" is not supported; send the body without encoding',
             )
 
+    def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
+        self._handle = self._context.node.submit(
+            command,
+            self._on_reply,
+            timeout_ms=self._context.request_timeout_ms,
+            key=key,
+            fingerprint=fingerprint,
+        )
+
     def _begin_wait(self) -> None:
         """Refuse to wait if the client has closed its side of the connection."""
         self.waits = True
@@ -486,11 +493,12 @@ class ApiExchange:
         plan, context = self._plan, self._context
         plan.service.done(status, context.clock() - self._started)
         if context.principals.is_on and plan.service.route.is_audited:
+            path = plan.path if self._principal.name else plan.path[:_ANONYMOUS_PATH_MAX]
             logs.AUDIT.info(
                 {
                     "principal": self._principal.name,
                     "address": self.connection.peer,
-                    "call": f"{plan.head.method} {plan.path}",
+                    "call": f"{plan.head.method} {path}",
                     "rights": list(dict.fromkeys(map(str, self._needs))),
                     "status": status,
                     "index": index,

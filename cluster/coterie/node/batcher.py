@@ -5,8 +5,8 @@ immediately, and certainly does not happen.
 
 There are three queues, so that no client can lose a lease because others send much: urgent commands,
 such as keepalives and releases, ordinary ones, and large ones, such as batches. An entry takes a limited
-amount of work from each. A connection has one request in progress, so within a queue, the order of
-arrival lets clients take turns.
+amount of work from each. A connection has one request in progress, and a channel a limited number, so
+within a queue, the order of arrival lets clients take turns.
 """
 
 from __future__ import annotations

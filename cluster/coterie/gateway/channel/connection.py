@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from coterie import websocket
+from coterie.api.base import Command
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
     CANCEL,
@@ -20,6 +21,7 @@ from coterie.api.channel import (
     MESSAGE_BYTES_MAX,
     OPERATIONS_MAX,
     UNIDENTIFIED_CBOR_BYTES_MAX,
+    WATCHES_MAX,
 )
 from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.gateway import rendering
@@ -28,6 +30,7 @@ from coterie.gateway.channel.messages import Item
 from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, Plan
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.requests import ParsedRequest
+from coterie.gateway.routes import Stream
 from coterie.http.connection import UNREAD_BYTES_HIGH, Connection
 from coterie.http.limits import BUFFERS, UNCOUNTED_BYTES
 from coterie.node.pending import Reply, RequestAnswered
@@ -40,6 +43,10 @@ _TURN_STEPS: Final = 16
 
 _STEP_BYTES: Final = 1024
 """Larger bodies, such as batches, count as several steps."""
+
+_URGENT_WORK_MAX: Final = 128
+"""A channel with this much work of urgent commands in progress gets no turn, because the keepalives of
+all clients wait in the same queue. One command counts for at most half of it."""
 
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
@@ -54,6 +61,7 @@ class Channel:
         authorization: the header field of the handshake, for operations without their own.
         is_identified: an operation has had a valid token, or access control is off.
         sessions: those whose pushes it gets.
+        urgent_work: of its keepalives, releases and other urgent commands in progress.
         postponed: steps for the next turn; there is none while the client does not read.
     """
 
@@ -73,6 +81,8 @@ class Channel:
         self.is_identified = not handler.site.context.principals.is_on
         self.sessions: set[str] = set()
         self.postponed: deque[Callable[[], None]] = deque()
+        self.urgent_work = 0
+        self._watches: set[int] = set()
         self._watching = asyncio.Lock()
         self._context = handler.site.context
         self._frames = websocket.FrameReader(MESSAGE_BYTES_MAX)
@@ -126,12 +136,15 @@ class Channel:
                     return False
                 if self.postponed:
                     self.postponed.popleft()()
+                elif self.urgent_work >= _URGENT_WORK_MAX:
+                    return False
                 elif self._items:
                     item = self._items.popleft()
                     left -= len(item.body) // _STEP_BYTES
                     self._start(item)
                 elif (frame := self._frames.next()) is not None:
-                    left -= len(frame[1]) // UNREAD_BYTES_HIGH
+                    # In JSON, the bodies are only skipped here.
+                    left -= len(frame[1]) // (_STEP_BYTES if self.is_cbor else 64 * _STEP_BYTES)
                     self._receive(*frame)
                 else:
                     self.connection.hold_reading(False)
@@ -176,7 +189,7 @@ class Channel:
         operations, id, size = self._operations, item.id, len(item.body)
         if item.call == CANCEL:
             if id in operations:
-                operations[id].abandon()
+                operations[id].cancel()
                 self._cancelled += 1
                 self.respond(id, Response(CLIENT_GONE_STATUS), self._context.node.applied_index)
             return
@@ -195,11 +208,17 @@ class Channel:
             self.connection.set_idle(False)
         operation = operations[id] = Operation(plan, self, id, size)
         self._bodies_bytes += size
+        if type(plan.service.route) is Stream:
+            self._watches.add(id)
         operation.start(item.body, item.key)
 
     def _check_limits(self, plan: Plan, size: int) -> None:
         if size > plan.body_bytes_max:
             raise Problem("too_large", f"the body is longer than {plan.body_bytes_max} bytes")
+        if len(self._watches) >= WATCHES_MAX and type(plan.service.route) is Stream:
+            self._context.hub.refused += 1
+            detail = f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
+            raise Problem("overloaded", detail)
         if self._cancelled:
             self._cancelled = min(self._cancelled, self._context.node.in_progress)
         if (
@@ -221,6 +240,7 @@ class Channel:
         operation = self._operations.pop(id, None)
         if operation is not None:
             self._bodies_bytes -= operation.size
+            self._watches.discard(id)
             if not self._operations:
                 self.connection.set_idle(True)
         self._send(messages.response_item(id, response, index, self.is_cbor))
@@ -262,13 +282,14 @@ class Operation(ApiExchange):
         size: of the request body in bytes.
     """
 
-    __slots__ = ("_id", "_token", "channel", "size")
+    __slots__ = ("_id", "_token", "_urgent_work", "channel", "size")
 
     def __init__(self, plan: Plan, channel: Channel, id: int, size: int) -> None:
         super().__init__(plan, channel.connection)
         self.channel = channel
         self.size = size
         self._id = id
+        self._urgent_work = 0
         # The fencing token in the request.
         self._token: int | None = None
 
@@ -278,8 +299,25 @@ class Operation(ApiExchange):
         self._token = getattr(request.body, "token", None)
         return request
 
+    def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
+        super()._submit(command, key, fingerprint)
+        if command.is_urgent and not self.waits:
+            self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
+            self.channel.urgent_work += self._urgent_work
+
+    def cancel(self) -> None:
+        """Abandon it. An urgent command continues, so that it counts until the node has replied."""
+        if self._urgent_work:
+            self._handle = None
+        self.abandon()
+
     def answer(self, reply: Reply, stale_ms: int | None = None) -> None:
         """Respond as soon as the client reads, and subscribe to the sessions that were renewed."""
+        if self._urgent_work:
+            if self.channel.urgent_work >= _URGENT_WORK_MAX:
+                self.channel.handler.schedule(self.channel)
+            self.channel.urgent_work -= self._urgent_work
+            self._urgent_work = 0
         if self.is_abandoned:
             return
         if self.connection.is_writing_held:
