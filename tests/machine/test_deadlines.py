@@ -74,6 +74,18 @@ def test_keepalives_do_not_grow_the_heap() -> None:
     assert len(deadlines._heap) == 1
 
 
+def test_outdated_entries_are_not_all_corrected_at_once() -> None:
+    """There can be a million of them. The timers are still due in order."""
+    deadlines, timers = Deadlines(), [Timer(100 + order) for order in range(1000)]
+    for order, timer in enumerate(timers):
+        deadlines.arm(SESSION_ENDS, order, timer)
+        timer.deadline_ms = 9000 - order
+    assert deadlines.pop_due(100) is None
+    assert deadlines.next_ms() in range(101, 600)
+    assert deadlines.pop_due(8000) is None
+    assert deadlines.pop_due(9000) == (SESSION_ENDS, timers[-1])
+
+
 def test_dead_entries_are_swept_when_they_are_the_larger_part() -> None:
     """Disarming a thousand of a thousand and one leaves a small heap that still works."""
     deadlines, last = Deadlines(), Timer(5000)

@@ -44,9 +44,11 @@ NOT_REPLICATED = {
     "RECORDS_PER_ROW_MAX",
     "SHOWN_MAX",
     "WAIT_MS_MAX",
+    "WORK_UNKNOWN",
     "LEVEL",
     "LEAST",
     "_UNUSED_MAX",
+    "_CORRECTED_MAX",
 }
 """Limits that do not change what a log entry does."""
 

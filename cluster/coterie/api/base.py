@@ -36,6 +36,10 @@ class _Texts:
         return command.texts
 
 
+WORK_UNKNOWN = 1_000
+"""`Command.work` if it depends on the state, and may be large. A log entry has one such command."""
+
+
 class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Base of all commands. The integer tag is the command's number in the log: never reuse one.
 

@@ -14,6 +14,7 @@ from msgspec import Meta
 from coterie.api.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
+    WORK_UNKNOWN,
     Command,
     NotFound,
     Occupied,
@@ -76,6 +77,10 @@ class DeleteFifo(Command, frozen=True, tag=51):
 
     fifo: Name
     force: bool = False
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN if self.force else 1
 
 
 class JoinFifo(Command, frozen=True, tag=52):

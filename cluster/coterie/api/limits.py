@@ -12,7 +12,7 @@ LOCKS_MAX = 1_000_000
 OWNED_PER_SESSION_MAX = 100_000
 """Objects that one session may hold and wait for."""
 
-EXPIRED_PER_ENTRY_MAX = {2: 2_000}
+EXPIRED_PER_ENTRY_MAX = {2: 1_000}
 """Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
 entries, so that no entry takes long. The same number can be closed."""
 

@@ -103,6 +103,10 @@ class AcquireLocks(Command, frozen=True, tag=30):
     priority: Priority = 0
     wait_ms: WaitMs = 0
 
+    @property
+    def work(self) -> int:
+        return len(self.locks)
+
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)
 
@@ -133,6 +137,10 @@ class ReleaseLocks(Command, frozen=True, tag=31):
 
     session: SessionId
     locks: Annotated[tuple[tuple[Name, Token], ...], _Several]
+
+    @property
+    def work(self) -> int:
+        return len(self.locks)
 
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)

@@ -11,7 +11,16 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import DATA_MEMORY_MAX, Command, NotFound, Outcome, QueueFull, Refusal, Verb
+from coterie.api.base import (
+    DATA_MEMORY_MAX,
+    WORK_UNKNOWN,
+    Command,
+    NotFound,
+    Outcome,
+    QueueFull,
+    Refusal,
+    Verb,
+)
 from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.fields import (
     Count,
@@ -113,7 +122,7 @@ class PutTasks(Command, frozen=True, tag=120):
 
     @property
     def work(self) -> int:
-        return len(self.tasks)
+        return len(self.tasks) + (WORK_UNKNOWN if self.replace else 0)
 
 
 class RemoveTask(Command, frozen=True, tag=121):
@@ -131,6 +140,10 @@ class RemovePool(Command, frozen=True, tag=122):
     verb: ClassVar[Verb] = "admin"
 
     pool: Name
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN
 
 
 class Work(Command, frozen=True, tag=123):

@@ -30,6 +30,7 @@ RESOURCE_SWEPT = 11
 TASK_RETRY = 12
 
 _COMPACT_FROM = 64
+_CORRECTED_MAX = 200
 
 
 class Timed(Protocol):
@@ -70,31 +71,45 @@ class Deadlines:
             self._compact()
 
     def next_ms(self) -> int | None:
-        """Return the earliest deadline; None if no timer is armed."""
-        return self._heap[0][0] if self._heap and self._settle() else None
+        """Return the earliest deadline; None if no timer is armed.
+
+        If very many entries are outdated, return an earlier time. It differs between nodes, so it must
+        not influence the state.
+        """
+        heap = self._heap
+        for _ in range(_CORRECTED_MAX):
+            if not heap or not self._correct():
+                break
+        return heap[0][0] if heap else None
+
+    def due_ms(self, now_ms: int) -> int | None:
+        """Return the earliest deadline if it is due."""
+        heap = self._heap
+        while heap and heap[0][0] <= now_ms:
+            if not self._correct():
+                return heap[0][0]
+        return None
 
     def pop_due(self, now_ms: int) -> tuple[int, Timed] | None:
         """Disarm and return (kind, target) of the first deadline that is due, if any."""
-        heap = self._heap
-        if not heap or heap[0][0] > now_ms or not self._settle() or heap[0][0] > now_ms:
+        if self.due_ms(now_ms) is None:
             return None
-        _, kind, _, target = heapq.heappop(heap)
+        _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED
         return kind, target
 
-    def _settle(self) -> bool:
-        """Correct the top of the heap. Return False if no timer is armed."""
+    def _correct(self) -> bool:
+        """Move or drop the top of the heap if it is outdated. Return False if it is not."""
         heap = self._heap
-        while heap:
-            deadline_ms, kind, order, target = heap[0]
-            if target.deadline_ms == deadline_ms:
-                return True
-            if target.deadline_ms == DISARMED:
-                heapq.heappop(heap)
-                self._dead -= 1
-            else:
-                heapq.heapreplace(heap, (target.deadline_ms, kind, order, target))
-        return False
+        deadline_ms, kind, order, target = heap[0]
+        if target.deadline_ms == deadline_ms:
+            return False
+        if target.deadline_ms == DISARMED:
+            heapq.heappop(heap)
+            self._dead -= 1
+        else:
+            heapq.heapreplace(heap, (target.deadline_ms, kind, order, target))
+        return True
 
     def _compact(self) -> None:
         # Keep the entries, although some have outdated deadlines: new tuples take four times as long.

@@ -96,6 +96,12 @@ class Counts(msgspec.Struct, frozen=True):
     answers: int
     keys: int
 
+    @property
+    def objects(self) -> int:
+        """The sum of all numbers of objects."""
+        total: int = sum(msgspec.structs.astuple(self))
+        return total - self.job_bytes - self.ticket_bytes
+
 
 class Machine:
     """The replicated state.
@@ -219,7 +225,7 @@ class Machine:
         self.index = index
 
     def next_deadline_ms(self) -> int | None:
-        """Return the cluster time of the next deadline."""
+        """Return the cluster time of the next deadline; after many renewals, perhaps an earlier one."""
         core = self.core
         if core.sessions.ending:
             return core.now_ms
@@ -315,8 +321,7 @@ class Machine:
         """The memory that the state needs at most. It is usually about twice the real size."""
         counts = self.counts()
         data = counts.job_bytes + counts.ticket_bytes + self.requests.key_bytes
-        objects: int = sum(msgspec.structs.astuple(counts)) - counts.job_bytes - counts.ticket_bytes
-        return data + 1_000 * objects + 4_096 * (counts.sessions + counts.tasks)
+        return data + 1_000 * counts.objects + 4_096 * (counts.sessions + counts.tasks)
 
     def dump(self) -> Iterator[list[Any]]:
         """Return the whole state as rows of plain values. Apply no entries meanwhile."""
@@ -488,8 +493,8 @@ class Machine:
             may_expire: include those of sessions.
         """
         core = self.core
-        if may_expire and (expires_ms := core.expiries.next_ms()) is not None:
-            other_ms = core.deadlines.next_ms()
+        if may_expire and (expires_ms := core.expiries.due_ms(core.now_ms)) is not None:
+            other_ms = core.deadlines.due_ms(core.now_ms)
             if other_ms is None or expires_ms <= other_ms:
                 return core.expiries.pop_due(core.now_ms)
         return core.deadlines.pop_due(core.now_ms)

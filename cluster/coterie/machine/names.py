@@ -71,15 +71,13 @@ class Names:
             del unused[name]
             return
         self._sorted.add(name)
-        if len(unused) > _UNUSED_MAX:
-            # More than one, so that the list does not grow.
-            for _ in range(2):
-                self._sorted.remove(unused.popitem()[0])
 
     def remove(self, name: str) -> None:
         """Remove a name that is present."""
         self._count -= 1
         self._unused[name] = None
+        if len(self._unused) > _UNUSED_MAX:
+            self.tidy()
 
 
 Sorted: TypeAlias = SortedList | SortedDict | Names

@@ -7,7 +7,7 @@ from coterie.machine.sessions import Owned, Session, Sessions
 
 
 class Restoring:
-    """Collects grants and queue entries; `finish` adds them to their sessions in order.
+    """Collects grants and queue entries; after `finish`, their sessions have them in order.
 
     Attributes:
         places: queue entries by arrival.
@@ -17,7 +17,7 @@ class Restoring:
         self._sessions = sessions
         self._last_token = last_token
         self._arrivals = arrivals
-        self._owned: list[tuple[int, Session, Owned]] = []
+        self._tokens: set[int] = set()
         self.places: dict[int, QueueEntry] = {}
 
     def session(self, session_id: str) -> Session:
@@ -34,7 +34,11 @@ class Restoring:
     def own(self, session_id: str, thing: Owned, token: int) -> None:
         """Add a grant."""
         self.token(token)
-        self._owned.append((token, self.session(session_id), thing))
+        owned = self.session(session_id).owned
+        must(token not in self._tokens, "two grants have the same token")
+        must(thing not in owned, "a session holds an object twice")
+        self._tokens.add(token)
+        owned[thing] = token
 
     def stand(self, place: QueueEntry) -> None:
         """Add a queue entry."""
@@ -49,12 +53,11 @@ class Restoring:
         must(0 < token <= self._last_token, "a token is larger than the last one")
 
     def finish(self) -> None:
-        """Add grants in order of their tokens, and queue entries in order of arrival."""
-        last = 0
-        for token, session, thing in sorted(self._owned, key=lambda owned: owned[0]):
-            must(token != last, "two grants have the same token")
-            must(thing not in session.owned, "a session holds an object twice")
-            session.owned[thing] = last = token
+        """Sort grants by their tokens, and add queue entries in order of arrival."""
+        # One sort of all grants would block the other threads of the process.
+        for session in self._sessions:
+            if len(session.owned) > 1:
+                session.owned = dict(sorted(session.owned.items(), key=lambda grant: grant[1]))
         for _, place in sorted(self.places.items()):
             if place.session is not None:
                 self.session(place.session).stand(place)

@@ -12,14 +12,15 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
+from operator import attrgetter
 
 import msgspec
+from sortedcontainers import SortedKeyList
 
 from coterie.api import limits
 from coterie.api.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine import ksuids
-from coterie.machine.deadlines import DISARMED
 from coterie.machine.parked import QueueEntry, put_in_order
 from coterie.machine.tokens import Tokens
 
@@ -70,11 +71,6 @@ class Session:
             self.deadline_ms = first_sweep(self.deadline_ms, self.sweep_ms)
 
     @property
-    def has_ended(self) -> bool:
-        """Whether it is neither live nor ending."""
-        return self.deadline_ms == DISARMED and not self.is_ending
-
-    @property
     def things(self) -> int:
         """Number of objects that the session holds or waits for."""
         return len(self.owned) + (0 if self.places is None else len(self.places))
@@ -117,7 +113,7 @@ class Sessions:
         ending: the ending sessions, in the order of their next steps.
     """
 
-    __slots__ = ("_by_id", "_by_principal", "_ended", "_in_order", "_position", "_tokens", "ending")
+    __slots__ = ("_by_id", "_by_principal", "_in_order", "_position", "_tokens", "ending")
 
     def __init__(self, tokens: Tokens, position: Callable[[QueueEntry], int]) -> None:
         """Create an empty collection.
@@ -131,9 +127,7 @@ class Sessions:
         self._by_id: dict[str, Session] = {}
         # Numbers of sessions.
         self._by_principal: dict[str, int] = {}
-        # In order of opening. Ended sessions are removed when they are more than half.
-        self._in_order: list[Session] = []
-        self._ended = 0
+        self._in_order = SortedKeyList(key=attrgetter("token"))
         self.ending: deque[Session] = deque()
 
     def __len__(self) -> int:
@@ -141,7 +135,7 @@ class Sessions:
 
     def __iter__(self) -> Iterator[Session]:
         """Iterate in order of opening."""
-        return (session for session in self._in_order if not session.has_ended)
+        return iter(self._in_order)
 
     def open(self, command: OpenSession, now_ms: int) -> Session:
         """Open a session. The caller has checked the limit."""
@@ -167,7 +161,7 @@ class Sessions:
         self._by_id[session.id] = session
         principal = principal_of(session.id)
         self._by_principal[principal] = self.number_of(principal) + 1
-        self._in_order.append(session)
+        self._in_order.add(session)
 
     def number_of(self, principal: str) -> int:
         """Return the number of live sessions of a principal; see `principal_of`."""
@@ -190,10 +184,7 @@ class Sessions:
         self._by_principal[principal] -= 1
         if not self._by_principal[principal]:
             del self._by_principal[principal]
-        self._ended += 1
-        if self._ended * 2 > len(self._in_order):
-            self._in_order = list(self)
-            self._ended = 0
+        self._in_order.remove(session)
 
     def refusal(self, id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for an id without a live session."""
@@ -232,10 +223,11 @@ class Sessions:
         token = token_of(id or "") if known is None else known.token
         in_order = self._in_order
         if only:
-            in_order = sorted(filter(None, map(self.owner, dict.fromkeys(only))), key=_by_token)
-        start = bisect_right(in_order, token, key=_by_token)
-        later = (in_order[at] for at in range(start, len(in_order)))
-        return (session for session in later if not session.has_ended)
+            in_order = SortedKeyList(
+                filter(None, map(self.owner, dict.fromkeys(only))), in_order.key
+            )
+        later: Iterator[Session] = in_order.irange_key(token + 1)
+        return later
 
     def view_of(
         self,
@@ -277,10 +269,6 @@ class Sessions:
             more_holds=len(owned) - first - len(holds),
             more_waits=len(places) - start - len(entries),
         )
-
-
-def _by_token(session: Session) -> int:
-    return session.token
 
 
 def token_of(id: str) -> int:

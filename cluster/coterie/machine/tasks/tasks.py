@@ -26,6 +26,7 @@ from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
     FAILED,
+    FREE,
     HELD,
     FinishTasks,
     LeavePool,
@@ -141,12 +142,7 @@ class Tasks:
             pool.cap = command.cap
         if command.give_back is not None:
             pool.give_back = command.give_back
-        removed = 0
-        if command.replace:
-            gone = [pool.tasks[id] for id in pool.ids if id not in named]
-            removed = len(gone)
-            for task in gone:
-                self._remove(task)
+        removed = self._keep_only(pool, named) if command.replace else 0
         fresh = [new for new in named.values() if new.id not in pool.tasks]
         pool.ids.update(new.id for new in fresh)
         updated = 0
@@ -188,9 +184,7 @@ class Tasks:
         for place in [place for _, place in pool.line]:
             pool.exit(place)
             core.grant(place, PoolNotFound(name))
-        removed = len(pool.tasks)
-        for task in [pool.tasks[id] for id in pool.ids]:
-            self._remove(task)
+        removed = self._keep_only(pool, {})
         for worker in pool.workers.values():
             session = core.sessions.owner(worker.session)
             assert session is not None, "the session of a worker has ended"
@@ -660,12 +654,37 @@ class Tasks:
             else:
                 self._remove(task)
 
-    def _remove(self, task: Task) -> None:
-        """Remove a task. A session that holds it must stop it."""
+    def _keep_only(self, pool: Pool, ids: Mapping[str, NewTask]) -> int:
+        """Remove all other tasks of a pool, and return their number.
+
+        The tables are built again from the remaining tasks, which is much faster than removing many.
+        """
+        before = pool.tasks
+        kept, busy = {}, []
+        for id, task in before.items():
+            if id in ids:
+                kept[id] = task
+            elif task.timing is None and len(task.runs) == 1 and task.runs[0].state == FREE:
+                del pool.runs[task.runs.pop().number]
+            else:
+                busy.append(id)
+        for id in sorted(busy):
+            self._end_runs(before[id])
+        pool.tasks, pool.ids = kept, SortedList(kept)
+        pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
+        pool.counts[FREE] = len(pool.free)
+        self.tasks -= len(before) - len(kept)
+        return len(before) - len(kept)
+
+    def _end_runs(self, task: Task) -> None:
+        """End the runs and the schedule of a task. A session that holds it must stop it."""
         for run in list(task.runs):
             self.runs.revoke(run)
         if task.timing is not None:
             self.slots.unschedule(task)
+
+    def _remove(self, task: Task) -> None:
+        self._end_runs(task)
         del task.pool.tasks[task.id]
         task.pool.ids.remove(task.id)
         self.tasks -= 1
