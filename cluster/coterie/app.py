@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import gc
 import os
 import random
 import resource
@@ -32,9 +31,10 @@ from coterie.gateway.principals import Principals, rights_of
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.node import storage
 from coterie.node.certificates import EXPIRES_SOON_S, Certificates, left_words, load_all
-from coterie.node.clock import SKEW_MS_MAX, WallClock, monotonic, wall_ms
+from coterie.node.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.node.config import Address, Config, ConfigError
 from coterie.node.driver import Driver
+from coterie.node.garbage import Collector
 from coterie.node.memory import available_bytes, used_bytes
 from coterie.node.secrets import Secrets
 from coterie.node.settings import NodeSettings
@@ -140,6 +140,8 @@ async def _serve(config: Config, disk: OsDisk) -> int:
     peers, clients = certificates.get("tls_cert"), certificates.get("http_tls_cert")
     known = Secrets(config)
     memory_max = config.memory_max or available_bytes() // 2
+    collector = Collector()
+    collector.take_over()
     driver = Driver(
         _settings(config),
         identity=identity,
@@ -205,10 +207,6 @@ async def _serve(config: Config, disk: OsDisk) -> int:
                 )
         with _listening("listen", config.listen):
             await driver.start()
-        # Objects created so far live as long as the process: exclude them from garbage collection.
-        gc.collect()
-        gc.freeze()
-        gc.set_threshold(50_000, 20, 100)
         log.info(
             "serving",
             node=config.node,
@@ -228,9 +226,19 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         renewing = loop.create_task(
             _keep_current(list(certificates.values()), known, issuers, on_secrets, hang_up)
         )
-        comparing = loop.create_task(_compare_clocks(driver.node.wall_clock, stopping))
-        await stopping.wait()
-        await comparing
+
+        def collect_old() -> None:
+            if not driver.node.has_two_states:
+                collector.collect_old(driver.node.machine.counts().objects)
+
+        apart: set[str] = set()
+        await asyncio.gather(
+            _repeat(
+                CLOCKS_S, lambda: log_skews(driver.node.wall_clock.skews_ms(), apart), stopping
+            ),
+            _repeat(1.0, collector.collect_young, stopping),
+            _repeat(15.0, collect_old, stopping),
+        )
         renewing.cancel()
         log.info("stopping", node=config.node)
         gateway.drain()
@@ -337,12 +345,11 @@ def _jwt_issuers(config: Config) -> JwtIssuers | None:
     return JwtIssuers(config.jwt_issuers, config.jwt_audience, config.jwt_keys)
 
 
-async def _compare_clocks(clock: WallClock, stopping: asyncio.Event) -> None:
-    apart: set[str] = set()
+async def _repeat(seconds: float, step: Callable[[], None], stopping: asyncio.Event) -> None:
     while not stopping.is_set():
-        log_skews(clock.skews_ms(), apart)
+        step()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CLOCKS_S):
+            async with asyncio.timeout(seconds):
                 await stopping.wait()
 
 

@@ -92,8 +92,10 @@ class Toy:
             text = None if payload is None else payload.decode("latin-1")
             yield json.dumps([index, text]).encode()
 
-    def load(self, index: int, chunks: Iterable[bytes]) -> None:
-        rows = [json.loads(chunk) for chunk in chunks]
+    def decode(self, chunks: Iterable[bytes]) -> list[tuple[int, str | None]]:
+        return [json.loads(chunk) for chunk in chunks]
+
+    def load(self, index: int, rows: list[tuple[int, str | None]]) -> None:
         self.log = [(at, None if text is None else text.encode("latin-1")) for at, text in rows]
         self.loads.append(index)
         assert self.log[-1][0] == index

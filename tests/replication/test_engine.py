@@ -10,11 +10,13 @@ import itertools
 import json
 import pickle
 import random
+import threading
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from coterie.replication.application import ProposalResult
+from coterie.replication.background import in_thread
 from coterie.replication.disk import DiskFailed
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
@@ -1195,6 +1197,27 @@ def test_a_snapshot_arrives_through_loss_duplicates_and_disorder(make: Make, see
     assert group.is_level(), group.describe()
     assert group.toy("b").log == group.toy("a").log
     assert group.engine("b").snapshots_installed == 1
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "another leader", "restart"])
+def test_a_follower_responds_while_it_decodes_a_snapshot(make: Make, meanwhile: str) -> None:
+    """It replaces and confirms nothing until the state is decoded."""
+    group = make(settings=SMALL)
+    far_behind(group)
+    engine, may_decode = group.engine("b"), threading.Event()
+    engine._background = lambda work: in_thread(lambda: may_decode.wait() and work())
+    group.until(lambda: engine.is_decoding)
+    group.crash("c" if meanwhile == "nothing" else "a")
+    group.run(5.0)
+    assert group.leader == ("a" if meanwhile == "nothing" else "c")
+    assert (engine.snapshots.latest, group.toy("b").loads) == (None, [])
+    may_decode.set()
+    assert engine._decoding is not None
+    engine._decoding.result()
+    if meanwhile == "restart":
+        group.restart("b")
+    group.until(lambda: group.toy("b").payloads == numbered(100), within=10.0)
+    assert not group.engine("b").is_decoding
 
 
 def test_a_receiver_that_restarts_in_the_middle_begins_again(make: Make) -> None:

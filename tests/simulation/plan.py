@@ -72,7 +72,8 @@ class Plan:
         read_share: fraction of reads.
         key_share: fraction of commands with an Idempotency-Key.
         window: maximum number of uncommitted entries of a leader.
-        threaded: disk syncs run in a thread, and requests are accepted meanwhile.
+        threaded: disk syncs run in a thread, and requests are accepted meanwhile. Decoding a
+            received snapshot takes time.
         lull_us: clients repeatedly pause for this time, and renew no sessions.
         queue: capacity of a leader for requests; small queues are often full.
         append_bytes_max: with small values, followers catch up in many steps.

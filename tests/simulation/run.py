@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import gc
 import random
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -16,6 +17,7 @@ from coterie.machine.machine import Machine
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
+from coterie.replication.background import inline
 from coterie.replication.engine import EngineSettings, use_clock
 from coterie.replication.identity import Identity
 from coterie.replication.snapshots import InlineDumper
@@ -172,6 +174,14 @@ class GuardedBuilder:
             start=f"{host.boot:x}",
         )
         host.admission = Admission(identity, (b"secret",))
+        rng = random.Random(f"{world.plan.seed}/background {host.name} {host.boot}")
+
+        def later(work: Callable[[], object]) -> Future[object]:
+            future: Future[object] = Future()
+            delay_us = rng.randrange(rng.choice((20 * MS, 20 * MS, 1_000 * MS)))
+            world.after(delay_us, future.set_result, work(), lane=host.lane)
+            return future
+
         node = self._node_type(
             self.settings(host),
             admission=host.admission,
@@ -182,6 +192,7 @@ class GuardedBuilder:
             rng=random.Random(f"{world.plan.seed}/node {host.name} {host.boot}"),
             send=host.send,
             dumper=InlineDumper,
+            background=later if world.plan.threaded else inline,
         )
         return node, GuardedReplica(node), identity.boot
 

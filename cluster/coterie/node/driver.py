@@ -18,6 +18,7 @@ from coterie.node import clock
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
+from coterie.replication.background import in_thread
 from coterie.replication.disk import Disk
 from coterie.replication.engine import Engine
 from coterie.replication.identity import Identity
@@ -107,6 +108,7 @@ class Driver:
             rng=rng,
             send=self.transport.send,
             dumper=dumper,
+            background=in_thread,
             push=self.transport.flush,
             wake=self.wake,
             follow=self._follow,

@@ -11,8 +11,9 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from itertools import chain
 from typing import cast
 
 from coterie import errors
@@ -28,6 +29,7 @@ from coterie.node.clock import ClusterClock, WallClock
 from coterie.node.digests import Digests
 from coterie.node.disks import SyncTimes
 from coterie.node.founding import Founding
+from coterie.node.garbage import dismantle
 from coterie.node.membership import MembersAdmin
 from coterie.node.peers import ClusterStatus, NodeStatus, Peers
 from coterie.node.pending import OnReply, Pending, PendingRequest, RequestAnswered, RequestFailed
@@ -36,6 +38,7 @@ from coterie.node.settings import Counters, NodeSettings
 from coterie.node.upgrade import level_of_all
 from coterie.replication.admission import Admission, Reason
 from coterie.replication.application import ProposalResult
+from coterie.replication.background import Background, inline
 from coterie.replication.backups import BackupInfo, BackupStream
 from coterie.replication.disk import Disk
 from coterie.replication.engine import Engine
@@ -97,6 +100,7 @@ class Node:
         send: sends one frame to a peer, and may drop it. push: sends buffered frames immediately,
             because a disk sync follows.
         dumper: creates the writer for this node's snapshots.
+        background: runs the decoding of received snapshots.
         wake: called if a round should follow soon.
         follow: called with the members in force when they change, to connect to them.
         memory: returns the used share of the memory limit, given the maximum that it can need.
@@ -117,6 +121,7 @@ class Node:
         rng: random.Random,
         send: Callable[[str, bytes], object],
         dumper: Callable[[SnapshotStore], Dumper],
+        background: Background = inline,
         push: Callable[[], None] = lambda: None,
         wake: Callable[[], None] = lambda: None,
         follow: Callable[[Members | None], None] = lambda members: None,
@@ -128,6 +133,8 @@ class Node:
         self.counters = Counters()
         self.machine = Machine(settings.newest_level)
         self._codec = commands.at(self.machine.level)
+        # Steps that free the states which snapshots have replaced.
+        self._dismantling: Iterator[bool] | None = None
         self.draining = False
         self._origin = Origin(identity.node, identity.boot)
         self._clock = clock
@@ -211,6 +218,7 @@ class Node:
             journal=journal,
             snapshots=snapshots,
             dumper=dumper(snapshots),
+            background=background,
             application=self,
             rng=rng,
             settings=settings.engine,
@@ -542,6 +550,11 @@ class Node:
         members = self.engine.members
         return members is not None and len(members.voters) > 1
 
+    @property
+    def has_two_states(self) -> bool:
+        """Whether a received state or a replaced one is in memory beside the current one."""
+        return self.engine.is_decoding or self._dismantling is not None
+
     def stale_ms(self) -> int | None:
         """Return the maximum age of the local state; None if it is unknown.
 
@@ -614,6 +627,8 @@ class Node:
             self._cluster_clock.exclude(stood_still)
         self._round_at = now
         self.counters.rounds += 1
+        if self._dismantling is not None and not next(self._dismantling, False):
+            self._dismantling = None
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
         for peer, frame in inbox:
             self._on_frame(peer, frame, now)
@@ -760,11 +775,16 @@ class Node:
             raise ValueError(_DIVERGED)
         return snapshot.encode(self.machine.dump())
 
-    def load(self, index: int, chunks: Iterable[bytes]) -> None:
+    def decode(self, chunks: Iterable[bytes]) -> Machine:
+        """Return the state in a snapshot. This may run in a thread."""
+        return Machine.load(snapshot.decode(chunks), self.settings.newest_level)
+
+    def load(self, index: int, machine: Machine) -> None:
         """Replace the state by a snapshot. Its tables contain the outcomes of requests that it
         includes.
         """
-        self.machine = Machine.load(snapshot.decode(chunks), self.settings.newest_level)
+        self._dismantling = chain(self._dismantling or (), dismantle(self.machine))
+        self.machine = machine
         self._codec = commands.at(self.machine.level)
         self._admission.level = self.machine.level
         if self.machine.index != index:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from typing import Protocol
+from typing import Any, Protocol
 
 from coterie.wire.members import Members
 
@@ -56,8 +56,11 @@ class Application(Protocol):
         process.
         """
 
-    def load(self, index: int, chunks: Iterable[bytes]) -> None:
-        """Replace the state by a snapshot whose last entry is `index`."""
+    def decode(self, chunks: Iterable[bytes]) -> Any:
+        """Return the state in a snapshot, for `load`. It changes nothing, and may run in a thread."""
+
+    def load(self, index: int, state: Any, /) -> None:
+        """Replace the state by that of a snapshot whose last entry is `index`."""
 
     def next_payload(self) -> bytes | None:
         """Return the payload for the next entry, or None. The leader calls this when it can append

@@ -248,7 +248,8 @@ class EngineBase(syncobj.SyncObj):
         self._SyncObj__needLoadDumpFile = False
         journal.setRaftCommitIndex(start)
         if snapshot is not None:
-            self.application.load(snapshot.index, self.snapshots.chunks(snapshot))
+            state = self.application.decode(self.snapshots.chunks(snapshot))
+            self.application.load(snapshot.index, state)
             self._members.restart(snapshot)
         for position in range(len(journal)):
             command, index, _ = journal[position]

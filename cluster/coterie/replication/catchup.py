@@ -6,11 +6,14 @@ This implements guard G5: the library's serializer and transfer are never used.
 from __future__ import annotations
 
 import logging
+from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 from pysyncobj.config import SERIALIZER_STATE
 
 from coterie.api.levels import LevelNotSupported
+from coterie.replication.background import Background
 from coterie.replication.base import EngineBase
 from coterie.replication.guard import SnapshotTransfer
 from coterie.replication.library import Peer
@@ -32,8 +35,11 @@ class CatchUp(EngineBase):
     the log.
     """
 
-    def __init__(self, *, dumper: Dumper, **parts: Any) -> None:
-        """Args: dumper writes this node's snapshots in the background; the others as for EngineBase."""
+    def __init__(self, *, dumper: Dumper, background: Background, **parts: Any) -> None:
+        """Args: see `Engine`."""
+        self._background = background
+        # The state in the snapshot of `_receiving`, from its last chunk until it is installed.
+        self._decoding: Future[Any] | None = None
         self.snapshots_installed = 0
         self.dumps_failed = 0
         self._transfers: dict[str, SnapshotTransfer] = {}
@@ -47,7 +53,14 @@ class CatchUp(EngineBase):
         # Without this the library pickles snapshots.
         self._SyncObj__serializer = self._serializer
 
+    @property
+    def is_decoding(self) -> bool:
+        """Whether the state of a received snapshot is in memory beside the current one."""
+        return self._decoding is not None
+
     def _consider_compaction(self) -> None:
+        if self._receiving is not None and self._receiving[1].index <= self.applied_index:
+            self._drop_receiving()  # Another leader has sent the entries instead.
         if self._serializer.busy or self._now() < self._dump_not_before:
             return
         applied = self.applied_index - self.first_index
@@ -158,7 +171,9 @@ class CatchUp(EngineBase):
                 "serialized": None,
             },
         )
-        head = message.head
+        head, known = message.head, self._receiving
+        if head is None and self.is_decoding and known is not None and known[0] == message.term:
+            head = known[1]  # Treat the heartbeat as a repeated chunk of this leader.
         if head is None:
             self._acknowledge_snapshot(peer, 0, 0)
         elif head.index <= self._floor():
@@ -175,7 +190,11 @@ class CatchUp(EngineBase):
             self._collect(peer, head, message)
 
     def _collect(self, peer: Peer, head: SnapshotHead, message: Snapshot) -> None:
-        """Store a chunk; after the last one, verify, install and load the snapshot."""
+        """Store a chunk; after the last one, verify, decode and install the snapshot.
+
+        Decoding may take seconds, in which the transfer counts as incomplete: nothing is replaced or
+        promised. The first message of the leader after that installs the snapshot in one step.
+        """
         newest = self.application.newest_level
         if head.level > newest:
             # Nothing was replaced, so this node can start again after its upgrade.
@@ -196,6 +215,14 @@ class CatchUp(EngineBase):
             if wanted < head.size:
                 self._acknowledge_snapshot(peer, head.index, wanted)
                 return
+            if self._decoding is None:
+                decode = partial(self.application.decode, receiving.chunks())
+                self._decoding = self._background(decode)
+            if not self._decoding.done():
+                # After the last byte, the leader would never send a chunk again.
+                self._acknowledge_snapshot(peer, head.index, head.size - 1)
+                return
+            state = self._decoding.result()
             # The result of a snapshot in progress would compact the log to an entry that no longer
             # exists.
             self._serializer.cancel()
@@ -215,8 +242,8 @@ class CatchUp(EngineBase):
                 logger.warning("cannot install a snapshot from %s: %s", peer.id, error)
             self._acknowledge_snapshot(peer, head.index, 0)
             return
-        self._receiving = None
-        self._install(received)
+        self._receiving = self._decoding = None
+        self._install(received, state)
         self.log_snapshot("snapshot installed", received, self._receiving_since)
         self._answer(peer.id, head.index + 1, reset=True, success=True)
 
@@ -230,8 +257,8 @@ class CatchUp(EngineBase):
             members=b"" if members is None else encode_members(members),
         )
 
-    def _install(self, received: SnapshotHead) -> None:
-        self.application.load(received.index, self.snapshots.chunks(received))
+    def _install(self, received: SnapshotHead, state: Any) -> None:
+        self.application.load(received.index, state)
         # Also the entries after the snapshot: this log is replaced, but other logs may contain
         # them.
         self._fail_waiting()
@@ -251,7 +278,7 @@ class CatchUp(EngineBase):
     def _drop_receiving(self) -> None:
         if self._receiving is not None:
             self._receiving[2].abort()
-            self._receiving = None
+            self._receiving = self._decoding = None
 
     def _acknowledge_snapshot(self, peer: Peer, index: int, offset: int) -> None:
         self._post(

@@ -24,6 +24,7 @@ from typing import Any
 from pysyncobj.config import FAIL_REASON
 
 from coterie.replication.application import Application, ProposalResult
+from coterie.replication.background import Background, inline
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
 from coterie.replication.elections import Elections
 from coterie.replication.guard import EngineFault, normalise
@@ -67,6 +68,7 @@ class Engine(Elections):
             None: wait until a leader adds this node, or `found` is called.
         journal, snapshots: recovered from the same disk.
         dumper: writes this node's snapshots in the background.
+        background: runs the decoding of received snapshots.
         application: the state machine and the source of commands.
         rng: random numbers for election timeouts and nonces.
     Raises:
@@ -84,6 +86,7 @@ class Engine(Elections):
         application: Application,
         rng: random.Random,
         settings: EngineSettings,
+        background: Background = inline,
     ) -> None:
         self._encoded: tuple[Append, bytes] | None = None
         self._appends_sent = 0
@@ -99,6 +102,7 @@ class Engine(Elections):
             journal=journal,
             snapshots=snapshots,
             dumper=dumper,
+            background=background,
             application=application,
             rng=rng,
             settings=settings,

@@ -22,6 +22,7 @@ import os
 import re
 import signal
 import struct
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NoReturn, Protocol, TypeAlias
 from zlib import crc32
@@ -307,6 +308,7 @@ class SnapshotReceiver:
         self._name = name
         self._file: File | None = disk.create(name)
         self._reader = SnapshotReader(name)
+        self._chunks: deque[bytes] = deque()
         self._unsynced_bytes = 0
         self.snapshot = snapshot
 
@@ -331,7 +333,7 @@ class SnapshotReceiver:
         if offset + len(data) > self.snapshot.size:
             self._give_up(f"more than the {self.snapshot.size} bytes announced")
         try:
-            self._reader.feed(data)
+            self._chunks += self._reader.feed(data)
         except SnapshotCorrupt:
             self.abort()
             raise
@@ -342,6 +344,17 @@ class SnapshotReceiver:
             self._unsynced_bytes = 0
         return self.wanted
 
+    def chunks(self) -> Iterator[bytes]:
+        """Verify the snapshot, and return its chunks, once.
+
+        Another thread may read them: they come from memory, and `abort` only makes them end early.
+
+        Raises:
+            SnapshotCorrupt: it differs from the announced one.
+        """
+        self._verify()
+        return self._take_chunks()
+
     def finish(self) -> SnapshotHead:
         """Verify the snapshot, make it durable, and make it the latest one.
 
@@ -350,17 +363,11 @@ class SnapshotReceiver:
             SnapshotRefused: there is a newer one, or the transfer has already ended.
         """
         file = self._open_file()
-        try:
-            found = self._reader.finish()
-        except SnapshotCorrupt:
-            self.abort()
-            raise
-        if found != self.snapshot:
-            self._give_up(f"announced {self.snapshot}, received {found}")
+        self._verify()
         file.sync()
         file.close()
         self._file = None
-        return self._store._received(self, self._name, found)
+        return self._store._received(self, self._name, self.snapshot)
 
     def abort(self) -> None:
         """Remove the received data; may be called after the transfer has ended."""
@@ -369,6 +376,19 @@ class SnapshotReceiver:
             self._file = None
             self._disk.unlink(self._name)
             self._store._ended(self)
+
+    def _verify(self) -> None:
+        try:
+            found = self._reader.finish()
+        except SnapshotCorrupt:
+            self.abort()
+            raise
+        if found != self.snapshot:
+            self._give_up(f"announced {self.snapshot}, received {found}")
+
+    def _take_chunks(self) -> Iterator[bytes]:
+        while self._chunks and self._file is not None:
+            yield self._chunks.popleft()
 
     def _open_file(self) -> File:
         if self._file is None:

@@ -1,0 +1,74 @@
+"""Free memory without long pauses.
+
+Python's garbage collector stops the process for about 0.1 s per million objects that it examines, and a
+million sessions with a lock each are ten million objects.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import deque
+from collections.abc import Iterator
+
+from sortedcontainers import SortedList
+
+from coterie.machine.machine import Machine
+
+_BLOCKS_PER_OBJECT = 20
+"""Blocks of memory that an object of the state needs at most; usually it needs half of them."""
+
+_GARBAGE_BLOCKS = 250_000
+_FREED_PER_STEP = 2_000
+
+
+class Collector:
+    """Examines young objects often, and all objects only if the state does not explain their number."""
+
+    def __init__(self) -> None:
+        self._unexplained = sys.getallocatedblocks()
+
+    def take_over(self) -> None:
+        """Stop the full collections of this process. Call this before the state is loaded."""
+        gc.collect()
+        gc.freeze()  # These objects live as long as the process.
+        gc.set_threshold(10_000, 1, 2**31 - 1)
+
+    def collect_young(self) -> None:
+        """Examine the new objects. Call this about once a second.
+
+        Python counts new objects minus freed ones, so a state of constant size would stay young.
+        """
+        gc.collect(1)
+
+    def collect_old(self, objects: int) -> None:
+        """Examine all objects if there are too many. Counting ten million takes 10 ms.
+
+        Args:
+            objects: number of objects in the state.
+        """
+        explained = objects * _BLOCKS_PER_OBJECT
+        if sys.getallocatedblocks() - explained > self._unexplained + _GARBAGE_BLOCKS:
+            gc.collect()
+            self._unexplained = max(self._unexplained, sys.getallocatedblocks() - explained)
+
+
+def dismantle(machine: Machine) -> Iterator[bool]:
+    """Empty the tables of a state that is no longer used; yield True after each millisecond of work.
+
+    The records in the tables are not changed, nor are events and rights, which others may still read.
+    """
+    found: list[object] = [machine.core, *machine.primitives]
+    seen = {id(one) for one in (*found, machine.core.events)}
+    found.remove(machine.access)
+    for one in found:
+        if isinstance(one, dict | list | set | deque | SortedList):
+            pop = one.popitem if isinstance(one, dict) else one.pop
+            while one:
+                pop()
+                if len(one) % _FREED_PER_STEP == _FREED_PER_STEP - 1:
+                    yield True
+        elif type(one).__module__.startswith("coterie.machine."):
+            parts = vars(one).values() if hasattr(one, "__dict__") else gc.get_referents(one)
+            found += [part for part in parts if id(part) not in seen]
+            seen.update(map(id, parts))

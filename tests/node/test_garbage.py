@@ -1,0 +1,59 @@
+"""Free memory without long pauses."""
+
+from __future__ import annotations
+
+import gc
+import random
+import sys
+import weakref
+
+from coterie.api.levels import LEVEL
+from coterie.api.locks import AcquireLock
+from coterie.machine.machine import Machine
+from coterie.node.garbage import Collector, dismantle
+from tests.machine.all_walk import AllWalk
+from tests.machine.drive import Drive
+
+
+class Cycle:
+    """Garbage that only the collector can free."""
+
+    def __init__(self, blocks: int) -> None:
+        self.parts = [self, *(object() for _ in range(blocks))]
+
+
+def test_old_garbage_is_collected_if_the_state_does_not_explain_it() -> None:
+    collector, cycle = Collector(), Cycle(1_000_000)
+    garbage = weakref.ref(cycle)
+    collector.collect_young()
+    del cycle
+    collector.collect_old(objects=1_000_000)
+    assert garbage() is not None
+    collector.collect_old(objects=0)
+    assert garbage() is None
+
+
+def test_a_replaced_state_is_freed_in_steps() -> None:
+    drive = Drive()
+    drive.ask(*(AcquireLock(session, session) for session in drive.open(*[1_000] * 12_000)))
+    gc.collect()
+    empty = sys.getallocatedblocks()
+    machine = Machine.load(drive.machine.dump())
+    blocks = full = sys.getallocatedblocks() - empty
+    for _ in dismantle(machine):
+        before, blocks = blocks, sys.getallocatedblocks() - empty
+        assert before - blocks < full / 5
+    assert sys.getallocatedblocks() - empty < full / 10
+
+
+def test_dismantling_changes_no_other_state_and_no_events(rng: random.Random) -> None:
+    walk, machine, copy = AllWalk(rng), Machine(level=LEVEL), Machine(level=LEVEL)
+    for index in range(1, 100):
+        walk.pass_time(machine)
+        entry = walk.batch(machine)
+        answers = machine.apply(index, entry)
+        assert copy.apply(index, entry) == answers
+        walk.read(answers)
+        old, copy = copy, Machine.load(copy.dump())
+        list(dismantle(old))
+        assert list(old.history.after(index - 1)) == list(machine.history.after(index - 1))
