@@ -15,7 +15,7 @@ from coterie.fronts.gohttp.messages import GoRequest, GoResponse
 from coterie.fronts.gohttp.server import GoServer
 from coterie.fronts.tcp import ClientReader, TcpServer
 from coterie.http.limits import BUFFERS
-from tests.gateway.conftest import MakeApi, until
+from tests.gateway.conftest import Api, MakeApi, until
 
 pytestmark = pytest.mark.both_loops
 
@@ -140,3 +140,12 @@ async def test_health_checks_are_answered_when_all_connections_are_in_use(
         assert (await api.get("/readyz")).status == 200
         assert b"coterie_http_connections_refused" in (await api.get("/metrics")).raw
         assert (await api.post("/v1/sessions", {"ttl": "1s"})).code == "overloaded"
+
+
+@pytest.mark.parametrize("as_cbor", [False, True])
+async def test_a_body_has_a_limited_number_of_values(api: Api, as_cbor: bool) -> None:
+    """Texts do not count, whatever they contain."""
+    got = await api.post("/v1/batch", {"commands": [{"x": [[]] * 100_000}]}, as_cbor=as_cbor)
+    assert (got.status, "more than 100,000 values" in got.body["detail"]) == (400, True)
+    put = {"call": "POST /v1/tubes/t/jobs", "body": '"' + "[," * 30_000 + "\\"}
+    assert (await api.post("/v1/batch", {"commands": [put] * 4}, as_cbor=as_cbor)).status == 200

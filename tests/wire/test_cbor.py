@@ -216,3 +216,13 @@ class TestEncode:
         """An object that cannot be encoded is an internal error."""
         with pytest.raises(Exception, match="cannot encode"):
             cbor.encode(object())
+
+
+@given(PLAIN)
+def test_values_are_counted_without_decoding(value: Any) -> None:
+    def count(value: Any) -> int:
+        items = list(value.values()) if isinstance(value, dict) else value
+        return len(items) + sum(map(count, items)) if isinstance(items, list) else 0
+
+    assert cbor.has_more_values(cbor.encode(value), count(value) - 1)
+    assert not cbor.has_more_values(cbor.encode(value), count(value))

@@ -28,6 +28,11 @@ META_BYTES_MAX: Final = 4096
 JSON_DEPTH_MAX: Final = 12
 QUERY_FIELDS_MAX: Final = 16
 
+VALUES_MAX: Final = 100_000
+"""In a body. A megabyte can have a million empty arrays, whose creation would stop a node for a second."""
+
+TOO_MANY_VALUES: Final = f"has more than {VALUES_MAX:,} values; send it in several parts"
+
 
 class ParsedRequest(msgspec.Struct, frozen=True):
     """A parsed request.
@@ -71,6 +76,8 @@ class BodyReader:
             data = b"{}"
         elif content_type != JSON and is_cbor(content_type):
             return self._cbor(data)
+        elif len(data) > VALUES_MAX and _values_in_json(data) > VALUES_MAX:
+            raise bad_request("body", TOO_MANY_VALUES)
         try:
             return self._decoder.decode(data)
         except msgspec.ValidationError as error:
@@ -79,6 +86,8 @@ class BodyReader:
             raise bad_request("body", f"is not JSON ({error})") from None
 
     def _cbor(self, data: bytes) -> Body:
+        if cbor.has_more_values(data, VALUES_MAX):
+            raise bad_request("body", TOO_MANY_VALUES)
         try:
             value = cbor.decode_plain(data, max_bytes=len(data))
         except cbor.WireError as error:
@@ -159,6 +168,13 @@ def is_cbor(content_type: str | None) -> bool:
             "--json) or application/cbor",
         )
     return _TYPES[essence]
+
+
+def _values_in_json(data: bytes) -> int:
+    """Return the number of values in all arrays and objects; an empty one counts as having one."""
+    parts = data.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')
+    outside_strings = b"".join(parts[::2])
+    return sum(map(outside_strings.count, b",[{"))
 
 
 def wants_cbor(accept: str | None, content_type: str | None) -> bool:

@@ -26,6 +26,7 @@ T = TypeVar("T")
 DEPTH_MAX = 16
 """Limit of nested containers; messages between nodes use at most five levels."""
 
+_BYTES, _TEXT, _ARRAY, _MAP, _TAG = range(2, 7)
 _STRUCT_KIND = type(msgspec.Struct)
 _KEPT_BYTES_MAX = 64 * 1024
 
@@ -117,6 +118,31 @@ def decode_plain(data: bytes | memoryview, *, max_bytes: int, max_depth: int = D
     value = decode(data, max_bytes=max_bytes, max_depth=max_depth)
     _refuse_odd(value)
     return value
+
+
+def has_more_values(data: bytes, limit: int) -> bool:
+    """Return whether the arrays and maps of an item have more values than this, without creating them.
+
+    Invalid data is left to `decode`.
+    """
+    if len(data) <= limit:
+        return False
+    at, values, unread = 0, 0, 1
+    while unread and at < len(data) and values <= limit:
+        kind, number = divmod(data[at], 32)  # RFC 8949, section 3.
+        at += 1
+        unread -= 1
+        if number >= 24:
+            size = 1 << (number - 24)
+            number = int.from_bytes(data[at : at + size])
+            at += size
+        if kind in {_BYTES, _TEXT}:
+            at += number
+        elif kind in {_ARRAY, _MAP, _TAG}:
+            number = 1 if kind == _TAG else number
+            values += number
+            unread += 2 * number if kind == _MAP else number
+    return values > limit
 
 
 def convert(value: object, kind: type[T]) -> T:

@@ -14,6 +14,7 @@ from coterie import websocket
 from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
 from coterie.gateway import replies
 from coterie.gateway.replies import Response
+from coterie.gateway.requests import TOO_MANY_VALUES, VALUES_MAX
 from coterie.wire import cbor
 
 B = TypeVar("B")
@@ -48,6 +49,8 @@ def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
     Raises:
         BadMessage: it is not an array of items.
     """
+    if is_cbor and cbor.has_more_values(payload, VALUES_MAX):
+        raise websocket.BadMessage(websocket.INVALID_DATA, f"the message {TOO_MANY_VALUES}")
     items: list[Item[Any]]
     try:
         if is_cbor:
