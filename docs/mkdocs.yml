@@ -163,6 +163,7 @@ nav:
       - access.md
       - Settings: reference/settings.md
       - reference/metrics.md
+      - OpenTelemetry: opentelemetry.md
       - Command line:
           - reference/cli/index.md
           - coterie backup: reference/cli/backup.md

@@ -46,6 +46,7 @@ TIMERS = (
     "gateway/watchers.py",
     "fronts/node_client.py",
     "fronts/gohttp/server.py",
+    "telemetry/otel.py",
     "client/",
     "cli/",
     "testing/",
@@ -54,6 +55,7 @@ WALL_CLOCKS = (
     "node/clock.py",
     "http/dates.py",
     "telemetry/logs.py",
+    "telemetry/otel.py",
     "fronts/sessionqueue.py",
     # The age of files.
     "gateway/metric_values.py",
@@ -68,7 +70,7 @@ LOTS = ("app.py", "node/driver.py", "client/", "cli/")
 TABLE = (
     Row("time.monotonic", ("node/clock.py", "cli/"), "import time\ntime.monotonic()"),
     Row("time.monotonic_ns", ("node/clock.py",), "from time import monotonic_ns as now\nnow()"),
-    Row("time.perf_counter", (), "import time as t\nt.perf_counter()"),
+    Row("time.perf_counter", ("client/otel.py",), "import time as t\nt.perf_counter()"),
     Row("time.time", WALL_CLOCKS, "from time import time\ntime()"),
     Row("time.time_ns", WALL_CLOCKS, "import time\ntime.time_ns()"),
     Row("time.sleep", ("client/", "cli/"), "import time\ntime.sleep(1)"),

@@ -48,6 +48,7 @@ from coterie.telemetry import logs
 
 if TYPE_CHECKING:
     from coterie.gateway.jwts import JwtIssuers
+    from coterie.telemetry.otel import Exporter
 
 # Exit codes, the last three as in sysexits.h: invalid settings; unusable data folder; internal
 # error or failed disk; address not available.
@@ -159,6 +160,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
     )
     issuers = _jwt_issuers(config)
     principals = Principals(known.keys, is_on=config.access, issuers=issuers)
+    otel = _otel_exporter(config)
     gateway = Gateway(
         driver.node,
         GatewaySettings(
@@ -167,6 +169,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
             hosts=_hosts(config),
             room_keys=_room_keys(config, known),
             principals=principals,
+            otel=otel,
         ),
     )
     engine = driver.node.engine
@@ -197,6 +200,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         ),
     )
     tls = None if clients is None else clients.server
+    exporting = None if otel is None else loop.create_task(otel.run(gateway.metrics))
     try:
         with _listening("http", config.http):
             await gateway.start(config.http.host, config.http.port, tls)
@@ -251,6 +255,9 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         await asyncio.gather(
             gateway.stop(grace_s=1.0), *(front.stop(grace_s=1.0) for front in fronts.values())
         )
+    if exporting is not None:
+        exporting.cancel()
+        await asyncio.wait([exporting])
     log.info("stopped", node=config.node)
     return 0
 
@@ -343,6 +350,23 @@ def _jwt_issuers(config: Config) -> JwtIssuers | None:
         cure = "install them with: pip install 'coterie[jwt]'"
         raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {cure}"]) from error
     return JwtIssuers(config.jwt_issuers, config.jwt_audience, config.jwt_keys)
+
+
+def _otel_exporter(config: Config) -> Exporter | None:
+    if not config.otel_endpoint:
+        return None
+    try:
+        from coterie.telemetry.otel import Exporter
+    except ImportError as error:
+        cure = "install it with: pip install 'coterie[otel]'"
+        raise ConfigError([f"otel_endpoint: needs the OpenTelemetry SDK; {cure}"]) from error
+    service = {
+        "service.name": "coterie",
+        "service.namespace": config.cluster,
+        "service.instance.id": config.node,
+        "service.version": __version__,
+    }
+    return Exporter(config.otel_endpoint, service)
 
 
 async def _repeat(seconds: float, step: Callable[[], None], stopping: asyncio.Event) -> None:

@@ -95,6 +95,7 @@ class Request(msgspec.Struct, frozen=True):
         wait_ms: how long the cluster may delay the response.
         is_repeatable: can be repeated without a key.
         bearer: a waiting-room pass.
+        traceparent: the W3C trace context of the caller.
     """
 
     method: str
@@ -104,6 +105,7 @@ class Request(msgspec.Struct, frozen=True):
     wait_ms: int = 0
     is_repeatable: bool = False
     bearer: str | None = None
+    traceparent: str | None = None
 
     @property
     def is_read(self) -> bool:
@@ -425,6 +427,8 @@ class Call:
             headers[KEY] = self._request.key
         if self._request.bearer is not None:
             headers["Authorization"] = f"Bearer {self._request.bearer}"
+        if self._request.traceparent is not None:
+            headers["traceparent"] = self._request.traceparent
         sent = self._asked[endpoint] = Send(
             endpoint=endpoint,
             method=self._request.method,

@@ -176,6 +176,7 @@ class ApiHandler:
         authorization = head.field(b"authorization")
         is_open, principals = service.route.is_open, self.context.principals
         is_guarded = not is_open and (principals.is_on or authorization is not None)
+        is_repeated = key is None and b"traceparent" not in head.fields
         return Plan(
             self,
             service,
@@ -190,7 +191,7 @@ class ApiHandler:
             is_guarded,
             head.method == "HEAD",
             service.route.body_bytes_max,
-            key is None and (authorization is None or not is_open),
+            is_repeated and (authorization is None or not is_open),
             b"coterie-trace" in head.fields,
         )
 
@@ -491,7 +492,12 @@ class ApiExchange:
 
     def _count(self, status: int, index: int | None = None) -> None:
         plan, context = self._plan, self._context
-        plan.service.done(status, context.clock() - self._started)
+        seconds = context.clock() - self._started
+        plan.service.done(status, seconds)
+        if context.otel is not None:
+            head, route = plan.head, plan.service.route.path
+            parent = head.field(b"traceparent")
+            context.otel.trace(parent, head.method, route, plan.path, status, seconds)
         if context.principals.is_on and plan.service.route.is_audited:
             path = plan.path if self._principal.name else plan.path[:_ANONYMOUS_PATH_MAX]
             logs.AUDIT.info(

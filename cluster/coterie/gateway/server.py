@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from importlib import import_module
+from typing import TYPE_CHECKING
 
 import structlog
 
@@ -31,6 +32,10 @@ from coterie.node.api import NodeApi
 from coterie.node.clock import monotonic
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
+
+if TYPE_CHECKING:
+    from coterie.telemetry.otel import Exporter
+
 
 _PRIMITIVES: tuple[Route, ...] = tuple(
     route
@@ -72,6 +77,7 @@ class GatewaySettings:
         room_keys: keys for the passes of waiting rooms. The first one signs, and all are accepted. By
             default, the server uses a random key, and other nodes reject its passes.
         principals: finds out who sends a request. By default, every client may do everything.
+        otel: records the spans of requests for OpenTelemetry.
     """
 
     requests_max: int = 4_096
@@ -90,6 +96,7 @@ class GatewaySettings:
     hosts: frozenset[str] = frozenset()
     room_keys: tuple[bytes, ...] = field(default=(), repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
+    otel: Exporter | None = None
 
 
 class Gateway:
@@ -177,6 +184,7 @@ class Gateway:
             heartbeat_s=settings.heartbeat_ms / 1000,
             hosts=settings.hosts,
             principals=settings.principals,
+            otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
         )
         self._handler = handler = ChannelHandler(ApiHandler(context, self._services(context)))

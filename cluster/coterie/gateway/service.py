@@ -10,7 +10,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 import structlog
@@ -31,6 +31,10 @@ from coterie.node.pending import OnReply
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
 
+if TYPE_CHECKING:
+    from coterie.telemetry.otel import Exporter
+
+
 Target: TypeAlias = tuple[Mapping[str, str], Mapping[str, Any]]
 """Names in the path, and parameters of the query."""
 
@@ -48,6 +52,7 @@ class Context:
         principals: finds out who sends a request.
         heartbeat_s: time between two messages of a stream without events.
         hosts: names of this node for browsers.
+        otel: records spans, if OpenTelemetry is on.
         is_draining: close connections after their current response.
     """
 
@@ -64,6 +69,7 @@ class Context:
     principals: Principals
     heartbeat_s: float
     hosts: Container[str]
+    otel: Exporter | None = None
     is_draining: bool = False
 
 

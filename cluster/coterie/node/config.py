@@ -340,7 +340,7 @@ def parse_seconds_ms(raw: object) -> int:
 
 
 def parse_url(raw: object) -> str:
-    """Parse the base URL at which clients reach a node; `host:port` means http."""
+    """Parse a base URL; `host:port` means http."""
     cure = "use e.g. http://node1.example:7101"
     if not _is_text(raw):
         raise ValueError(f"is not a valid URL; {cure}")
@@ -800,6 +800,12 @@ class Config:
         default="info",
         metadata=about(
             one_of("debug", "info", "warning", "error"), "LEVEL", "minimum level of log messages"
+        ),
+    )
+    otel_endpoint: str = field(
+        default="",
+        metadata=about(
+            parse_url, "URL", "send traces and metrics to this OpenTelemetry collector (OTLP/HTTP)"
         ),
     )
     warnings: tuple[str, ...] = ()

@@ -127,6 +127,10 @@ class Metrics:
         """Call `read` for every page. It must return values with the same name in succession."""
         self._registry.register(_Watcher(read))
 
+    def collect(self) -> Iterable[Metric]:
+        """Return the current values."""
+        return self._registry.collect()
+
     def page(self, now_s: float) -> bytes:
         """Return the page; it is at most PAGE_AGE_S_MAX old.
 
