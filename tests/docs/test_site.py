@@ -22,6 +22,7 @@ SEARCHES = {
     "authentication": "access",
     "kubernetes": "containers",
     "backup": "operations",
+    "dashboard": "dashboard",
     "LockLost": "troubleshooting",
     "java": "openapi",
 }
