@@ -68,6 +68,7 @@ markdown_extensions:
   - tables
   - toc:
       permalink: true
+      toc_depth: 3
   - pymdownx.highlight:
       # One element for each line, so that the copy button can omit output; see site.css.
       line_spans: __span

@@ -21,7 +21,7 @@ SEARCHES = {
     "docker": "containers",
     "authentication": "access",
     "kubernetes": "containers",
-    "backup": "operations",
+    "backup": "reference/cli/backup",
     "dashboard": "dashboard",
     "LockLost": "troubleshooting",
     "java": "openapi",

@@ -21,6 +21,8 @@ def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path
     """The version of the generator is pinned in go.mod."""
     folder = shutil.copytree(RECIPES / "go", tmp_path / "go")
     go, environment = _go(tmp_path)
+    # An older Go downloads the version that the generator needs.
+    environment["GOTOOLCHAIN"] = "auto"
 
     def run(*words: str) -> str:
         return subprocess.check_output(words, cwd=folder, env=environment, text=True)
