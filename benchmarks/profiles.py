@@ -1,6 +1,6 @@
 """The calls of Python functions that a lock cycle needs in each layer of the leader and a follower.
 
-Unlike times, these numbers hardly depend on the machine and its load.
+These numbers depend less on the machine than times do.
 """
 
 from __future__ import annotations
