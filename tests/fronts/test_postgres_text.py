@@ -18,9 +18,9 @@ from coterie.fronts.postgres.sql import (
     Control,
     From,
     FunctionCall,
-    Item,
     Parameter,
     Select,
+    SelectItem,
     Show,
     parse,
 )
@@ -57,7 +57,7 @@ class TestSql:
         for text in ("$1::int8[]", "CAST($1 AS int8[])", "($1::pg_catalog.int8[])::text"):
             (statement,) = parse(f"SELECT finish_tasks({text})")
             call = FunctionCall("finish_tasks", (Parameter(1, "int8[]"),))
-            assert statement == Select((Item(call, "finish_tasks"),))
+            assert statement == Select((SelectItem(call, "finish_tasks"),))
 
     def test_constants(self) -> None:
         """Numbers, strings in two notations, booleans, NULL and arrays."""
@@ -79,7 +79,7 @@ class TestSql:
         assert parse("BEGIN; SHOW a; SELECT ';'; COMMIT") == [
             Control("BEGIN"),
             Show("a"),
-            Select((Item(Constant(";"), "?column?"),)),
+            Select((SelectItem(Constant(";"), "?column?"),)),
             Control("COMMIT"),
         ]
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.gateway.admission import Admission
+from coterie.gateway.admission import RequestLimits
 from coterie.gateway.replies import Problem
 from coterie.gateway.routes import Lane
 
 
 def test_each_lane_has_its_own_limit() -> None:
     """A request is refused while its lane is full."""
-    admission = Admission(requests_max=1, keepalives_max=2, waits_max=1)
+    admission = RequestLimits(requests_max=1, keepalives_max=2, waits_max=1)
     admission.enter(Lane.ORDINARY)
     with pytest.raises(Problem, match="1 ordinary requests in progress") as refused:
         admission.enter(Lane.ORDINARY)

@@ -13,7 +13,7 @@ from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.sessions import KeepAlive
 from coterie.node import digests
-from coterie.replication.admission import Reason, Refusal
+from coterie.replication.admission import PeerRefusal, Reason
 from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
 from coterie.wire.frames import Status
@@ -122,7 +122,7 @@ def test_a_node_of_the_earlier_version_stops_if_most_nodes_refuse_it(make: Make)
     """It was killed before it stored the entry that raised the level."""
     nodes = make(newest=1)
     refused_by = nodes["c"]._admission.refused_by
-    refused_by["a"] = Refusal(Reason.LEVEL, "upgrade this node")
+    refused_by["a"] = PeerRefusal(Reason.LEVEL, "upgrade this node")
     nodes.run(3.0)
     refused_by["b"] = refused_by["a"]
     with pytest.raises(LevelNotSupported, match="uses level 2 or higher .* the other nodes"):

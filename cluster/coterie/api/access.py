@@ -276,7 +276,7 @@ class QuotaPage(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
 
 
-class Identity(msgspec.Struct, frozen=True):
+class PrincipalView(msgspec.Struct, frozen=True):
     """Who sends the request. `principal` is empty if access control is off and there is no token."""
 
     principal: str
@@ -303,5 +303,5 @@ OPERATIONS = (
         query=(PREFIX, AFTER, LIMIT),
         summary="List the quotas, and how much of them is used.",
     ),
-    read("GET /v1/whoami", Identity, summary="Show who you are, and your rights."),
+    read("GET /v1/whoami", PrincipalView, summary="Show who you are, and your rights."),
 )

@@ -50,7 +50,7 @@ PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 
 
-class Guard:
+class CommandGuard:
     """Runs one command for the parent at the other end of a socket."""
 
     def __init__(self, parent: socket.socket):
@@ -302,7 +302,7 @@ def main() -> None:
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
     with socket.socket(fileno=int(sys.argv[1])) as parent:
         parent.set_inheritable(False)
-        Guard(parent).run()
+        CommandGuard(parent).run()
 
 
 if __name__ == "__main__":

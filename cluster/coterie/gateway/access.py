@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from coterie.api.access import (
     JOB_BYTES,
     OPERATIONS,
-    Identity,
+    PrincipalView,
     QuotaPage,
     RolePage,
     SetQuota,
@@ -208,10 +208,10 @@ def _common(wanted: str, allowed: Iterable[str]) -> tuple[str, ...]:
 # The routes.
 
 
-def whoami(_: ReadContext, request: ParsedRequest) -> Identity:
+def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
     """Return the principal of the request."""
     principal = request.principal
-    return Identity(principal.name, principal.roles, principal.rights)
+    return PrincipalView(principal.name, principal.roles, principal.rights)
 
 
 def show_roles(context: ReadContext, request: ParsedRequest) -> RolePage:

@@ -10,7 +10,7 @@ from coterie.gateway.replies import Problem
 from coterie.gateway.routes import Lane
 
 
-class Admission:
+class RequestLimits:
     """Counts the requests in progress, and refuses those above a limit.
 
     Args:

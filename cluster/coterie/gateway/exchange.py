@@ -64,7 +64,7 @@ _FORM: Final = "application/x-www-form-urlencoded"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RoutePlan:
     """How to respond to a request, known from its head; see `http.connection.Plan`.
 
     Attributes:
@@ -152,7 +152,7 @@ class ApiHandler:
         self._slow: dict[str | None, float] = {}
         self._slow_at = 0.0
 
-    def plan(self, head: Head) -> Plan | UnknownRoute:
+    def plan(self, head: Head) -> RoutePlan | UnknownRoute:
         """Return how to answer a request."""
         path, _, query = _path_of(head.target).partition("?")
         content_type = head.field(b"content-type")
@@ -177,7 +177,7 @@ class ApiHandler:
         is_open, principals = service.route.is_open, self.context.principals
         is_guarded = not is_open and (principals.is_on or authorization is not None)
         is_repeated = key is None and b"traceparent" not in head.fields
-        return Plan(
+        return RoutePlan(
             self,
             service,
             head,
@@ -310,7 +310,7 @@ class ApiExchange:
         "waits",
     )
 
-    def __init__(self, plan: Plan, connection: Connection):
+    def __init__(self, plan: RoutePlan, connection: Connection):
         self.connection = connection
         self.waits = self.is_abandoned = False
         self._plan = plan
@@ -647,7 +647,7 @@ class TracedExchange(ApiExchange):
 
     __slots__ = ("_ends",)
 
-    def __init__(self, plan: Plan, connection: Connection):
+    def __init__(self, plan: RoutePlan, connection: Connection):
         super().__init__(plan, connection)
         self._ends: dict[str, float] = {}
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from coterie.gateway.admission import Admission
+from coterie.gateway.admission import RequestLimits
 from coterie.gateway.watchers import Hub
 from coterie.http.limits import BUFFERS, Limits
 from coterie.node import storage
@@ -117,7 +117,7 @@ def certificate_metrics(certificates: Mapping[str, Certificates]) -> Iterator[Me
 
 
 def gateway_metrics(
-    connections: Limits, admission: Admission, hub: Hub, channels: int
+    connections: Limits, admission: RequestLimits, hub: Hub, channels: int
 ) -> Iterator[MetricValue]:
     """Yield the metrics of the HTTP server."""
     yield MetricValue("coterie_http_connections", "Open connections.", len(connections))

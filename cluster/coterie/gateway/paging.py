@@ -21,7 +21,7 @@ STEPS_MAX = 10_000
 _CHUNK = 2
 
 
-class Listed(Protocol[T]):
+class Pageable(Protocol[T]):
     """A primitive that lists its objects by name."""
 
     def list(
@@ -34,7 +34,7 @@ def _light(_row: Any) -> int:
 
 
 def named(
-    things: Listed[T],
+    things: Pageable[T],
     now_ms: int,
     query: Mapping[str, Any],
     *,

@@ -15,7 +15,7 @@ import structlog
 from coterie import __version__
 from coterie.api.primitives import PRIMITIVES
 from coterie.gateway import batch, cluster, dashboard, explain, health, metric_values, watch
-from coterie.gateway.admission import Admission
+from coterie.gateway.admission import RequestLimits
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.exchange import KEY_LINE, ApiHandler
 from coterie.gateway.passes import Passes
@@ -171,7 +171,7 @@ class Gateway:
             node=self._node,
             loop=loop,
             clock=self._clock,
-            admission=Admission(
+            admission=RequestLimits(
                 requests_max=settings.requests_max,
                 keepalives_max=settings.keepalives_max,
                 waits_max=settings.waits_max,

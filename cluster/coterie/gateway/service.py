@@ -19,7 +19,7 @@ from coterie.api import levels
 from coterie.api.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
 from coterie.gateway import rendering, replies
-from coterie.gateway.admission import Admission
+from coterie.gateway.admission import RequestLimits
 from coterie.gateway.passes import Passes
 from coterie.gateway.principals import Principals
 from coterie.gateway.replies import Problem, Response
@@ -59,7 +59,7 @@ class Context:
     node: NodeApi
     loop: asyncio.AbstractEventLoop
     clock: Callable[[], float]
-    admission: Admission
+    admission: RequestLimits
     metrics: Metrics
     sampler: Sampler
     request_timeout_ms: int

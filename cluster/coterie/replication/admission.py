@@ -38,7 +38,7 @@ class Reason(enum.IntEnum):
     CERTIFICATE = 11
 
 
-class Refusal(NamedTuple):
+class PeerRefusal(NamedTuple):
     """Why a peer is not accepted, for the log."""
 
     reason: Reason
@@ -104,7 +104,7 @@ class Admission:
         self.level = 1
         self.peers: dict[str, PeerHello] = {}
         self.lost: dict[str, PeerHello] = {}
-        self.refused_by: dict[str, Refusal] = {}
+        self.refused_by: dict[str, PeerRefusal] = {}
         self.identity = identity
 
     @property
@@ -169,38 +169,38 @@ class Admission:
         hello = self.peers.get(peer)
         return bool(member and hello and member.identity not in ("", hello.identity))
 
-    def admit(self, peer: PeerHello) -> Refusal | None:
+    def admit(self, peer: PeerHello) -> PeerRefusal | None:
         """Return why an authenticated peer is refused; None if it is accepted."""
         name, members = peer.node, self.members
         if peer.cluster != self.identity.cluster:
-            return Refusal(
+            return PeerRefusal(
                 Reason.CLUSTER,
                 f"{name} belongs to cluster {peer.cluster!r}, this node to "
                 f"{self.identity.cluster!r}",
             )
         if not peer.identity:
-            return Refusal(Reason.MALFORMED, f"{name} sent no identity")
+            return PeerRefusal(Reason.MALFORMED, f"{name} sent no identity")
         if members is not None:
             if peer.cluster_id not in ("", members.cluster_id):
-                return Refusal(
+                return PeerRefusal(
                     Reason.CLUSTER,
                     f"{name} belongs to another cluster with the same name: one of them was "
                     "restored or created again",
                 )
             if peer.identity in self.removed:
-                return Refusal(Reason.REMOVED, f"{name} was removed from this cluster")
+                return PeerRefusal(Reason.REMOVED, f"{name} was removed from this cluster")
             member = members.nodes.get(name)
             if not peer.cluster_id and member and member.identity not in ("", peer.identity):
                 # A node with an empty or different disk has lost votes and acknowledged entries that
                 # the cluster relies on.
                 self.lost[name] = peer
-                return Refusal(
+                return PeerRefusal(
                     Reason.IDENTITY,
                     f"{name} has lost its data: it has the identity {peer.identity} instead of "
                     f"{member.identity}; run coterie members replace {name}",
                 )
             if peer.most < self.level:
-                return Refusal(
+                return PeerRefusal(
                     Reason.LEVEL,
                     f"{name} reads feature levels up to {peer.most}, but the cluster uses "
                     f"{self.level}: upgrade it",
@@ -208,7 +208,7 @@ class Admission:
         latest = self.identity.latest_start(peer.identity)
         if latest and latest not in peer.history:
             # The node does not know what it acknowledged since then.
-            return Refusal(
+            return PeerRefusal(
                 Reason.START,
                 f"{name} has been started later than this: its data folder is an old copy, or a copy "
                 f"of it runs; start it with an empty one and run coterie members replace {name}",

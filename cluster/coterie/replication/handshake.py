@@ -32,7 +32,7 @@ from typing import NoReturn, TypeVar
 
 import msgspec
 
-from coterie.replication.admission import Admission, PeerHello, Reason, Refusal
+from coterie.replication.admission import Admission, PeerHello, PeerRefusal, Reason
 
 T = TypeVar("T")
 
@@ -167,12 +167,12 @@ class _Side:
             reason = Reason(body[0])
         except (IndexError, ValueError):
             self._refuse(Reason.MALFORMED, "refused for an unknown reason", silent=True)
-        self._on_refused(Refusal(reason, _DESCRIPTIONS[reason]))
+        self._on_refused(PeerRefusal(reason, _DESCRIPTIONS[reason]))
         raise HandshakeRefused(
             reason, f"refused by the other side: {_DESCRIPTIONS[reason]}", peer=self._peer
         )
 
-    def _on_refused(self, refusal: Refusal) -> None:
+    def _on_refused(self, refusal: PeerRefusal) -> None:
         """The other side has refused this node."""
 
     def _refuse(self, reason: Reason, detail: str, *, silent: bool = False) -> NoReturn:
@@ -232,7 +232,7 @@ class Dialler(_Side):
         self._expected = _WELCOME
         return proof
 
-    def _on_refused(self, refusal: Refusal) -> None:
+    def _on_refused(self, refusal: PeerRefusal) -> None:
         self._admission.refused_by[self._target] = refusal
 
     def _enter(self, body: bytes, whole: bytes) -> None:

@@ -60,7 +60,7 @@ _ENCODINGS: Final = {"utf8": "UTF8", "unicode": "UTF8", "sqlascii": "SQL_ASCII"}
 
 
 @dataclass(slots=True)
-class Portal:
+class BoundStatement:
     """A prepared statement with its arguments; `rows` is set by the first Execute."""
 
     prepared: Prepared
@@ -113,7 +113,7 @@ class PostgresConnection:
         self._settings = dict(_DEFAULT_SETTINGS)
         self._initial_settings: dict[str, str] = {}
         self._prepared: dict[str, Prepared] = {}
-        self._portals: dict[str, Portal] = {}
+        self._portals: dict[str, BoundStatement] = {}
         self._status = IDLE
         self._has_effects = False
         self._is_skipping = False
@@ -373,7 +373,7 @@ class PostgresConnection:
             values.decode(raw, oid, is_binary=kind == 1)
             for raw, oid, kind in zip(message.values, prepared.types, formats, strict=True)
         )
-        self._portals[message.portal] = Portal(prepared, arguments, results)
+        self._portals[message.portal] = BoundStatement(prepared, arguments, results)
         self._send(wire.BIND_COMPLETE)
 
     def _describe(self, what: str, name: str) -> None:
@@ -554,7 +554,7 @@ class PostgresConnection:
             raise SqlError("26000", f'prepared statement "{name}" does not exist')
         return prepared
 
-    def _portal(self, name: str) -> Portal:
+    def _portal(self, name: str) -> BoundStatement:
         portal = self._portals.get(name)
         if portal is None:
             raise SqlError("34000", f'portal "{name}" does not exist')

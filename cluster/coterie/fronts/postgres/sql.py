@@ -61,7 +61,7 @@ class FunctionCall(NamedTuple):
 Expression: TypeAlias = Parameter | Constant | ArrayLiteral | FunctionCall
 
 
-class Item(NamedTuple):
+class SelectItem(NamedTuple):
     """One column of a SELECT without FROM."""
 
     expression: Expression
@@ -71,7 +71,7 @@ class Item(NamedTuple):
 class Select(NamedTuple):
     """A SELECT without FROM."""
 
-    items: tuple[Item, ...]
+    items: tuple[SelectItem, ...]
 
 
 class From(NamedTuple):
@@ -340,12 +340,12 @@ class _Parser:
             self._at += 1
         return name, word == "desc"
 
-    def _item(self) -> Item:
+    def _item(self) -> SelectItem:
         expression = self._expression()
         label = self._label()
         if label is None:
             label = expression.name if isinstance(expression, FunctionCall) else "?column?"
-        return Item(expression, label)
+        return SelectItem(expression, label)
 
     def _label(self) -> str | None:
         if self._peek_word() == "as":

@@ -88,7 +88,7 @@ class Statements:
             return columns
         return tuple(by_name[name]._replace(name=label) for name, label in statement.columns)
 
-    def _column_of(self, item: sql.Item, types: dict[int, int]) -> Column:
+    def _column_of(self, item: sql.SelectItem, types: dict[int, int]) -> Column:
         expression = item.expression
         if isinstance(expression, FunctionCall):
             function = self._function(expression)

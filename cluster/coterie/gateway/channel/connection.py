@@ -27,7 +27,7 @@ from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.gateway import rendering
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
-from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, Plan
+from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, RoutePlan
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.requests import ParsedRequest
 from coterie.gateway.routes import Stream
@@ -91,7 +91,7 @@ class Channel:
         self._message_bytes = 0
         # `BUFFERS` contains the connection.
         self._is_counted = False
-        self._operations: dict[int, Operation] = {}
+        self._operations: dict[int, ChannelExchange] = {}
         self._bodies_bytes = 0
         # At most so many of the node's commands in progress were cancelled here.
         self._cancelled = 0
@@ -206,13 +206,13 @@ class Channel:
             return
         if not operations:
             self.connection.set_idle(False)
-        operation = operations[id] = Operation(plan, self, id, size)
+        operation = operations[id] = ChannelExchange(plan, self, id, size)
         self._bodies_bytes += size
         if type(plan.service.route) is Stream:
             self._watches.add(id)
         operation.start(item.body, item.key)
 
-    def _check_limits(self, plan: Plan, size: int) -> None:
+    def _check_limits(self, plan: RoutePlan, size: int) -> None:
         if size > plan.body_bytes_max:
             raise Problem("too_large", f"the body is longer than {plan.body_bytes_max} bytes")
         if len(self._watches) >= WATCHES_MAX and type(plan.service.route) is Stream:
@@ -275,7 +275,7 @@ class Channel:
         self.connection.respond(websocket.close_frame(code, reason), is_last=True)
 
 
-class Operation(ApiExchange):
+class ChannelExchange(ApiExchange):
     """An operation in progress.
 
     Attributes:
@@ -284,7 +284,7 @@ class Operation(ApiExchange):
 
     __slots__ = ("_id", "_token", "_urgent_work", "channel", "size")
 
-    def __init__(self, plan: Plan, channel: Channel, id: int, size: int) -> None:
+    def __init__(self, plan: RoutePlan, channel: Channel, id: int, size: int) -> None:
         super().__init__(plan, channel.connection)
         self.channel = channel
         self.size = size

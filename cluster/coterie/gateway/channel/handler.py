@@ -15,7 +15,7 @@ from coterie.gateway import replies
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.messages import Headers, Item
 from coterie.gateway.channel.pushes import SessionPushes
-from coterie.gateway.exchange import ApiHandler, Plan, UnknownRoute
+from coterie.gateway.exchange import ApiHandler, RoutePlan, UnknownRoute
 from coterie.gateway.replies import Problem
 from coterie.gateway.requests import bad_request
 from coterie.gateway.routes import Stream
@@ -27,7 +27,7 @@ _TURNS_S: Final = 0.005
 """Time for the operations of all channels in each iteration of the event loop."""
 
 
-class Handshake(NamedTuple):
+class ChannelPlan(NamedTuple):
     """The plan for a request that opens a channel."""
 
     handler: ChannelHandler
@@ -54,11 +54,11 @@ class ChannelHandler:
         self.channels: set[Channel] = set()
         self.pushes = SessionPushes(site)
         self._context = site.context
-        self._plans: dict[tuple[str, Headers | None, str | None, bool], Plan] = {}
+        self._plans: dict[tuple[str, Headers | None, str | None, bool], RoutePlan] = {}
         # Channels with work, in order of their turns.
         self._busy: OrderedDict[Channel, None] = OrderedDict()
 
-    def plan(self, head: Head) -> Plan | UnknownRoute | Handshake:
+    def plan(self, head: Head) -> RoutePlan | UnknownRoute | ChannelPlan:
         """Return how to answer an HTTP request."""
         if head.target != PATH:
             return self.site.plan(head)
@@ -75,7 +75,7 @@ class ChannelHandler:
         else:
             try:
                 response, chosen = websocket.accept(head.fields, (JSON, CBOR))
-                return Handshake(self, response, head.field(b"authorization"), chosen == CBOR)
+                return ChannelPlan(self, response, head.field(b"authorization"), chosen == CBOR)
             except ValueError as error:
                 problem = bad_request(*str(error).split(": ", 1))
                 problem.headers = {"Sec-WebSocket-Version": "13"}
@@ -85,7 +85,7 @@ class ChannelHandler:
         """Return the response to an invalid HTTP request."""
         return self.site.refuse(status, detail)
 
-    def plan_of(self, item: Item[bytes], channel: Channel) -> Plan:
+    def plan_of(self, item: Item[bytes], channel: Channel) -> RoutePlan:
         """Return the plan of the HTTP request that is equal to an operation.
 
         Raises:
@@ -103,7 +103,7 @@ class ChannelHandler:
 
     def _new_plan(
         self, call: str, headers: Headers | None, authorization: str | None, is_cbor: bool
-    ) -> Plan:
+    ) -> RoutePlan:
         method, _, target = call.partition(" ")
         if not target.startswith("/") or not target.isprintable():
             raise bad_request(

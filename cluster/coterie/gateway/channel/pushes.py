@@ -17,7 +17,7 @@ from coterie.gateway.matching import event_fields
 from coterie.machine.events import Event
 
 if TYPE_CHECKING:
-    from coterie.gateway.channel.connection import Channel, Operation
+    from coterie.gateway.channel.connection import Channel, ChannelExchange
 
 PUSHES_MAX: Final = 2_000
 """Limit of events, and of warnings, after one round of the node."""
@@ -34,7 +34,7 @@ _CHANGED_KINDS: Final = frozenset({"lock", "semaphore", "ticket", "barrier"})
 class _Subscription:
     """The last renewal of a session, and the cluster time at which to check its deadline."""
 
-    renewal: Operation
+    renewal: ChannelExchange
     check_ms: int | None = None
 
 
@@ -52,7 +52,7 @@ class SessionPushes:
         self._seen = 0
         self.close = self._node.on_applied(self._on_applied)
 
-    def subscribe(self, session: str, renewal: Operation) -> None:
+    def subscribe(self, session: str, renewal: ChannelExchange) -> None:
         """Push to the channel of an operation that has opened or renewed the session."""
         channel = renewal.channel
         if session in channel.sessions:
