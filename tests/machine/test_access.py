@@ -54,7 +54,7 @@ class AccessWalk:
                 DeleteRole(name),
                 SetToken(name, DIGEST, "worker", ("a",), rng.choice((0, 60_000))),
                 DeleteToken(name),
-                SetQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r")), rng.randrange(4)),
+                SetQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r")), rng.randrange(1, 6)),
                 SetQuota("job-bytes/", rng.randrange(20_000)),
                 DeleteQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r"))),
                 DeleteQuota(rng.choice(("*/", "locks/", "tubes/", "rooms/r"))),
