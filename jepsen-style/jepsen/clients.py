@@ -1,11 +1,11 @@
-"""HTTP clients that record their requests and responses.
+"""Clients that record their requests and responses.
 
 A client only classifies a response: the request was executed (ok), certainly not executed (fail),
 or this is unknown (info). The workload decides what is sent, when and to which node.
 
 In the history, a client is a process: it performs one operation at a time, and gets a new number
 after an operation that ended as info. Several clients can share a slot, and its connections to each
-node.
+node. Every second slot uses the channel while it is open, and the others always use HTTP.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 from yarl import URL
 
+from jepsen.channel import Channel
 from jepsen.history import Type
 
 if TYPE_CHECKING:
@@ -123,6 +124,7 @@ class Links:
         self.arena = arena
         self._warp = warp
         self._pools: dict[int, aiohttp.ClientSession] = {}
+        self._channels: dict[tuple[int, str], Channel] = {}
 
     async def __aenter__(self) -> Self:
         return self
@@ -133,6 +135,7 @@ class Links:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        await asyncio.gather(*(channel.close() for channel in self._channels.values()))
         for pool in self._pools.values():
             await pool.close()
 
@@ -151,6 +154,13 @@ class Links:
             total=patience_s + ask.wait_ms / 1_000, sock_connect=CONNECT_S
         )
         try:
+            if slot % 2 and (channel := self.channel(slot, node)).is_open:
+                headers = {name.lower(): value for name, value in ask.headers.items()}
+                async with asyncio.timeout(timeout.total):
+                    status, body, at = await channel.call(
+                        f"{ask.method} {ask.path}", ask.body, ask.key, headers
+                    )
+                return meaning(status, msgspec.json.encode(body), node, str(at))
             async with self.pool(slot).request(
                 ask.method,
                 URL(self.arena.url(slot, node) + ask.path, encoded=True),
@@ -190,6 +200,12 @@ class Links:
             if response.status != 200:
                 raise aiohttp.ClientError(f"no stream, but status {response.status}")
             yield _events(response)
+
+    def channel(self, slot: int, node: str) -> Channel:
+        """Return the channel of a slot to a node."""
+        if (slot, node) not in self._channels:
+            self._channels[slot, node] = Channel(self.pool(slot), self.arena.url(slot, node))
+        return self._channels[slot, node]
 
     def pool(self, slot: int) -> aiohttp.ClientSession:
         """Return the connections of a slot."""

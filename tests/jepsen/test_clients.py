@@ -14,6 +14,7 @@ import msgspec
 import pytest
 
 from coterie.gateway.server import NATIVE_ROUTES
+from coterie.testing.served_node import running_node
 from jepsen.calls import ROUTES, call, request
 from jepsen.clients import Ask, Client, Links, meaning
 from jepsen.history import Recorder, Type, operations
@@ -302,3 +303,21 @@ def test_every_node_wants_a_url_for_each_slot() -> None:
     """All nodes have the same slots."""
     with pytest.raises(ValueError, match="one URL per slot"):
         Arena(Recorder(), random.Random(7), {"n1": ("http://a",), "n2": ()})
+
+
+async def test_every_second_slot_uses_the_channel(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the same replies as over HTTP."""
+    async with running_node() as node:
+        arena = Arena(Recorder(), random.Random(7), {"n1": (f"http://{node.endpoint}",) * 2})
+        async with Links(arena) as links:
+            while not links.channel(1, "n1").is_open:
+                await asyncio.sleep(0.01)
+            monkeypatch.setattr(links, "pool", {0: links.pool(0)}.get)  # Slot 1 cannot use HTTP.
+            for ask in (Ask("POST", "/v1/sessions", {"ttl": 60}, "key"), Ask("GET", "/v1/jobs/7")):
+                one, other = [await links.send(slot, "n1", ask, 60) for slot in (1, 0)]
+                assert (one.outcome, one.status, one.body) == (
+                    other.outcome,
+                    other.status,
+                    other.body,
+                )
+                assert one.index
