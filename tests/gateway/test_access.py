@@ -226,6 +226,31 @@ async def test_a_job_needs_the_right_for_its_tube(make_api: MakeApi) -> None:
     assert (await ann.call("POST /v1/tubes/ann/jobs", dead_letter)).status == 403
 
 
+async def test_a_refusal_does_not_name_the_tube_of_a_foreign_job(make_api: MakeApi) -> None:
+    """Ids of jobs are consecutive, so a client could list the tubes of all others."""
+    _, root = await guarded(make_api)
+    await root.call("POST /v1/tubes/merger/jobs", {"body": "x"})
+    ann = await client(root, "ann", "use jobs/ann")
+    for got in (
+        await ann.call("GET /v1/jobs/1"),
+        await ann.call("DELETE /v1/jobs/1"),
+        await ann.call("POST /v1/batch", {"commands": [{"call": "DELETE /v1/jobs/1"}]}),
+    ):
+        assert got.code == "forbidden"
+        assert "merger" not in str(got.body)
+    reader = await client(root, "bob", "read jobs/merger")
+    assert (await reader.call("DELETE /v1/jobs/1")).body["name"] == "merger"
+
+
+async def test_totals_of_tubes_need_the_right_to_read_all_of_them(make_api: MakeApi) -> None:
+    """They include the jobs of other teams."""
+    _, root = await guarded(make_api)
+    await root.call("POST /v1/tubes/bob/jobs", {"body": "x"})
+    ann = await client(root, "ann", "use jobs/ann")
+    assert (await ann.call("GET /v1/tubes")).body == {"tubes": []}
+    assert (await root.call("GET /v1/tubes?prefix=ann")).body["totals"]["jobs"] == 1
+
+
 async def test_a_team_has_a_namespace_with_a_quota(make_api: MakeApi) -> None:
     """Whatever one team creates, another one can create its own objects."""
     _, root = await guarded(make_api)
@@ -262,6 +287,7 @@ async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> No
     assert (await ann.call("GET /v1/whoami")).body["principal"] == "ann"
     session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
     assert session.endswith(Principal("ann", ()).mark)
+    assert "totals" in (await ann.call("GET /v1/tubes")).body
     assert (await api.get("/v1/whoami")).body["principal"] == ""
     assert (await api.delete(f"/v1/sessions/{session}")).status == 204
 

@@ -681,10 +681,13 @@ class JobTotals(msgspec.Struct, frozen=True):
 
 
 class TubePage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Tubes by name, and totals of all tubes; pass `next` as `after` to get the next page."""
+    """Tubes by name; pass `next` as `after` to get the next page.
+
+    `totals` are those of all tubes, and missing unless the client may read all of them.
+    """
 
     tubes: list[TubeView]
-    totals: JobTotals
+    totals: JobTotals | None = None
     next: str | None = None
 
 

@@ -148,7 +148,7 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
     if kind in {"sessions", "access"}:
         return [Need(command.verb, kind)]
     if (job := getattr(command, "job", None)) is not None:
-        return _needs_of_job(machine, command.verb, job)
+        return _needs_of_job(machine, principal, command.verb, job)
     names = list(command.texts_inside())
     if command.texts:
         names.append(getattr(command, command.texts[0]))
@@ -171,19 +171,27 @@ def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> li
     if tag == "access":
         return []
     if "job" in request.path:
-        return _needs_of_job(machine, "read", check_id(request.path["job"], "job"))
+        return _needs_of_job(machine, principal, "read", check_id(request.path["job"], "job"))
     name = next(iter(request.path.values()), "")
     return [Need("read", "cluster" if tag == "health" else tag, name)]
 
 
-def _needs_of_job(machine: Machine, verb: str, id: int) -> list[Need]:
+def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) -> list[Need]:
     """Return the right for the tube of a job; none for a job that existed, because nothing can happen.
 
     Raises:
         NotYetKnown: there was no such job yet.
+        Problem: the principal may not read the tube, so the refusal does not name it.
     """
     store = machine.jobs.store
     if (job := store.jobs.get(id)) is not None:
+        if not principal.may("read", "jobs", job.tube.name):
+            raise Problem(
+                "forbidden",
+                f'"{principal.name}" may not do this; a role with the right to {verb} the tube of '
+                f"job {id} is necessary",
+                Need(verb, "jobs")._asdict(),
+            )
         return [Need(verb, "jobs", job.tube.name)]
     if id > store.last_id:
         problem = problem_of(JobNotFound(id))

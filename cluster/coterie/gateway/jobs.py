@@ -176,7 +176,9 @@ def show_tubes(context: ReadContext, request: ParsedRequest) -> TubePage:
     """Return a page of tubes."""
     views, query = context.machine.jobs.views, request.query
     found, following = named(views, context.now_ms, query, key=lambda tube: tube.tube)
-    return TubePage(found, views.totals(), following)
+    # A query has `prefixes` only while access control is on.
+    is_limited = "prefixes" in query and not request.principal.may("read", "jobs", "")
+    return TubePage(found, None if is_limited else views.totals(), following)
 
 
 ROUTES = routes(

@@ -41,13 +41,14 @@ export async function tubes(reader, { prefix, after }) {
       "Tubes by name. Failed jobs are delayed for a retry, buried, or dead.",
       filter("prefix", "Tube starts with"),
     ),
-    facts({
-      Ready: number(totals.ready),
-      Delayed: number(totals.delayed),
-      Reserved: number(totals.reserved),
-      Buried: number(totals.buried),
-      "Waiting workers": number(totals.waiting),
-    }),
+    totals &&
+      facts({
+        Ready: number(totals.ready),
+        Delayed: number(totals.delayed),
+        Reserved: number(totals.reserved),
+        Buried: number(totals.buried),
+        "Waiting workers": number(totals.waiting),
+      }),
     table(tubes, (row) => row.tube, {
       Tube: (row) => [
         link(row.tube, "tube", { name: row.tube }),
