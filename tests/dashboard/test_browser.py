@@ -97,7 +97,7 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page)
 async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
     shop: Shop, page: Page
 ) -> None:
-    await expect(page.locator("tbody tr").first).to_contain_text("report-1 must release it")
+    await expect(page.locator("tbody tr").first).to_contain_text('"report-1" must release it')
     await expect(page.get_by_role("img", name="deadlock")).to_contain_text("billing-2")
     await shop.api.advance(180_000)
     await page.keyboard.type("/REPORT-3")

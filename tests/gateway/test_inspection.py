@@ -93,6 +93,19 @@ async def test_search_by_name_or_client(api: Api) -> None:
     assert await _names(api, "sessions", ids=f"{waiter},{holder}", limit=1) == ["Billing", "w"]
 
 
+async def test_search_in_other_primitives(api: Api) -> None:
+    for name, client in (("a1x", "zeus"), ("b1x", "hera"), ("c1x", "zeus")):
+        body = {"session": await api.open(name=client)}
+        await api.call("PUT", f"/v1/semaphores/{name}", {"limit": 1})
+        await api.post(f"/v1/semaphores/{name}/acquire", body)
+        await api.post(f"/v1/barriers/{name}/enter", body | {"size": 1})
+        await api.post(f"/v1/resources/{name}/tickets", body | {"ticket": "t"})
+        await api.post(f"/v1/resources/{name}/claim", body)
+    for kind in ("semaphores", "barriers", "resources"):
+        assert await _names(api, kind, search="zeus", limit=1) == ["a1x", "c1x"]
+        assert await _names(api, kind, search="X", prefix="b") == ["b1x"]
+
+
 async def test_a_search_does_limited_work_for_each_page(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:

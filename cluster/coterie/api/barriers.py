@@ -23,7 +23,7 @@ from coterie.api.base import (
     StaleToken,
 )
 from coterie.api.fields import Ms, Name, SessionId, Token, WaitMs
-from coterie.api.operations import AFTER, LIMIT, PREFIX, read, write
+from coterie.api.operations import AFTER, LIMIT, PREFIX, SEARCH, read, write
 
 SIZE_MAX = 1_000
 BARRIERS_MAX = 100_000
@@ -184,7 +184,7 @@ OPERATIONS = (
     read(
         "GET /v1/barriers",
         BarrierPage,
-        query=(PREFIX, AFTER, LIMIT),
+        query=(PREFIX, SEARCH, AFTER, LIMIT),
         summary="List the barriers that are in use, by name.",
     ),
 )

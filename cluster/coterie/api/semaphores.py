@@ -26,7 +26,16 @@ from coterie.api.base import (
     Verb,
 )
 from coterie.api.fields import Ms, Name, Note, Priority, SessionId, Token, WaitMs
-from coterie.api.operations import AFTER, LIMIT, PREFIX, CheckToken, TokenChecked, read, write
+from coterie.api.operations import (
+    AFTER,
+    LIMIT,
+    PREFIX,
+    SEARCH,
+    CheckToken,
+    TokenChecked,
+    read,
+    write,
+)
 from coterie.durations import roughly
 
 Limit = Annotated[
@@ -348,7 +357,7 @@ OPERATIONS = (
     read(
         "GET /v1/semaphores",
         SemaphorePage,
-        query=(PREFIX, AFTER, LIMIT),
+        query=(PREFIX, SEARCH, AFTER, LIMIT),
         summary="List the semaphores by name.",
     ),
 )

@@ -39,6 +39,7 @@ from coterie.api.operations import (
     BODY_BYTES_MAX,
     LIMIT,
     PREFIX,
+    SEARCH,
     Body,
     CheckToken,
     Nothing,
@@ -419,7 +420,7 @@ OPERATIONS = (
     read(
         "GET /v1/resources",
         ResourcePage,
-        query=(PREFIX, AFTER, LIMIT),
+        query=(PREFIX, SEARCH, AFTER, LIMIT),
         summary="List the resources that have tickets or waiters, by name.",
     ),
 )

@@ -3,7 +3,7 @@
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Params */
 
 export const PAGE_SIZE = 50;
-const SEARCH_REQUESTS_MAX = 25;
+const SEARCH_REQUESTS_MAX = 40;
 const READ_TIMEOUT_MS = 10_000;
 const TOKEN_KEY = `coterie-token ${location.pathname}`;
 
@@ -125,7 +125,7 @@ export class Reader {
       const page = await this.get(template, { ...params, after, limit: PAGE_SIZE - rows.length });
       rows.push(...rowsOf(page));
       after = /** @type {{next?: string}} */ (page).next;
-      if (!after || !params.search || rows.length === PAGE_SIZE) break;
+      if (!after || rows.length >= (params.search ? PAGE_SIZE : 1)) break;
     }
     return { rows, next: after };
   }

@@ -7,6 +7,10 @@ from coterie.gateway.derived import routes
 from coterie.gateway.views import one, page_of
 
 
+def _sessions(view: BarrierView) -> list[str]:
+    return [each.session for each in view.members] + [each.session for each in view.waiters]
+
+
 def _weight(view: BarrierView) -> int:
     return 1 + len(view.members) + len(view.waiters)
 
@@ -16,6 +20,8 @@ ROUTES = routes(
     OPERATIONS,
     {
         "GET /v1/barriers/{name}": one("barriers", BarrierNotFound),
-        "GET /v1/barriers": page_of("barriers", BarrierPage, lambda view: view.name, _weight),
+        "GET /v1/barriers": page_of(
+            "barriers", BarrierPage, lambda view: view.name, _weight, _sessions
+        ),
     },
 )

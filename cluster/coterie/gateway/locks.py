@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
-from functools import cache
-from itertools import starmap
+from collections.abc import Iterator, Sequence
+from itertools import islice, starmap
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,7 +23,7 @@ from coterie.api.locks import (
 )
 from coterie.gateway.derived import routes
 from coterie.gateway.explain import advice_for
-from coterie.gateway.paging import scan
+from coterie.gateway.paging import prefixes_of, scan
 from coterie.gateway.requests import (
     ParsedRequest,
     bad_request,
@@ -34,7 +33,7 @@ from coterie.gateway.requests import (
     wall_ms,
 )
 from coterie.gateway.routes import ReadContext
-from coterie.gateway.views import token_check
+from coterie.gateway.views import matcher, reads_sessions, token_check
 from coterie.machine.locks.records import KIND, Lock
 
 _ADVICE_WEIGHT: Final = 100
@@ -81,12 +80,14 @@ def show(context: ReadContext, request: ParsedRequest) -> LockView:
 
 def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
     """Return a page of locks."""
-    matches = _matcher(context, request)
+    matches = matcher(context, request)
 
     def check(key: str, lock: Lock | None) -> tuple[str, int, Lock | None]:
         if lock is None or not request.query["search"]:
             return key, 1, lock
-        return key, len(lock.holders) + len(lock.queue), lock if matches(lock) else None
+        ids = [grant.session for grant in islice(lock.holders.values(), limits.SHOWN_MAX)]
+        ids += [entry.session for _, _, entry in lock.queue]
+        return key, len(ids), lock if matches(lock.name, ids) else None
 
     found, following = scan(
         starmap(check, _in_order(context, request)),
@@ -100,23 +101,20 @@ def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
 def show_history(context: ReadContext, request: ParsedRequest) -> LockHistory:
     """Return a page of the grants of the lock in the path, or of all locks."""
     machine, query = context.machine, request.query
-    names = check_name(request.path["name"], "name") if request.path else _prefixes(request)
+    names = check_name(request.path["name"], "name") if request.path else prefixes_of(request.query)
     from_ms = 0 if query["since"] is None else wall_ms(query["since"], "since")
     to_ms = limits.WALL_MS_MAX if query["until"] is None else wall_ms(query["until"], "until")
     below = machine.tokens.last + 1 if query["after"] is None else query["after"]
     page = machine.locks.queries.grants(names, from_ms, to_ms, below, query["limit"])
-    if _reads_sessions(request):
+    if reads_sessions(request):
         return page
     return replace(page, grants=[replace(grant, session_name=None) for grant in page.grants])
 
 
 def _in_order(context: ReadContext, request: ParsedRequest) -> Iterator[tuple[str, Lock | None]]:
     """Iterate over positions and locks. None stands for a lock that came earlier."""
-    queries, prefixes, after = (
-        context.machine.locks.queries,
-        _prefixes(request),
-        request.query["after"],
-    )
+    queries, after = context.machine.locks.queries, request.query["after"]
+    prefixes = prefixes_of(request.query)
     if request.query["order"] == "name":
         yield from ((lock.name, lock) for lock in queries.by_name(prefixes, after))
         return
@@ -130,38 +128,14 @@ def _in_order(context: ReadContext, request: ParsedRequest) -> Iterator[tuple[st
         yield f"0:{lock.name}", None if lock.queue else lock
 
 
-def _matcher(context: ReadContext, request: ParsedRequest) -> Callable[[Lock], bool]:
-    """Return the check whether the name of a lock, a holder or a waiter contains the searched text."""
-    text, reads_sessions = request.query["search"], _reads_sessions(request)
-
-    @cache
-    def is_wanted(id: str) -> bool:
-        session = context.machine.sessions.owner(id) if reads_sessions else None
-        return text in id.lower() if session is None else session.matches(text)
-
-    return lambda lock: (
-        text in lock.name.lower()
-        or any(is_wanted(grant.session) for grant in lock.holders.values())
-        or any(is_wanted(entry.session) for _, _, entry in lock.queue)
-    )
-
-
 def _view(context: ReadContext, request: ParsedRequest, name: str) -> LockView:
     view = context.machine.locks.view(name, context.now_ms, request.query["entries"])
-    if request.query["explain"] and _reads_sessions(request):
+    if request.query["explain"] and reads_sessions(request):
         view.waiters[:EXPLAINED_MAX] = [
             replace(waiter, advice=advice_for(context, waiter.session, KIND, name))
             for waiter in view.waiters[:EXPLAINED_MAX]
         ]
     return view
-
-
-def _prefixes(request: ParsedRequest) -> tuple[str, ...]:
-    return request.query.get("prefixes") or (request.query["prefix"],)
-
-
-def _reads_sessions(request: ParsedRequest) -> bool:
-    return request.principal.may("read", "sessions", "")
 
 
 def _weight(view: LockView) -> int:

@@ -15,8 +15,8 @@ T = TypeVar("T")
 WEIGHT_MAX = 20_000
 """Maximum weight of a page; takes about ten milliseconds."""
 
-STEPS_MAX = 10_000
-"""Maximum work of a search for one page, in steps of about a microsecond."""
+STEPS_MAX = 5_000
+"""Maximum number of objects and sessions that a search checks for one page; takes about as long."""
 
 _CHUNK = 2
 
@@ -33,6 +33,11 @@ def _light(_row: Any) -> int:
     return 1
 
 
+def prefixes_of(query: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the requested prefix, or those parts of it that the client may read, in order."""
+    return query.get("prefixes") or (query["prefix"],)
+
+
 def named(
     things: Pageable[T],
     now_ms: int,
@@ -41,15 +46,11 @@ def named(
     key: Callable[[T], str],
     weight: Callable[[T], int] = _light,
 ) -> tuple[list[T], str | None]:
-    """Return a page for the query parameters `prefix`, `after` and `limit`; see `page`.
-
-    If the client may not read all names, `prefixes` are those that it may, in order.
-    """
-    prefixes = query.get("prefixes") or (query["prefix"],)
+    """Return a page for the query parameters `prefix`, `after` and `limit`; see `page`."""
 
     def fetch(after: str | None, limit: int) -> list[T]:
         rows: list[T] = []
-        for prefix in prefixes:
+        for prefix in prefixes_of(query):
             rows += things.list(now_ms, prefix=prefix, after=after, limit=limit - len(rows))
             if len(rows) == limit:
                 break

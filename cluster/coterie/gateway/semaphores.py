@@ -7,6 +7,10 @@ from coterie.gateway.derived import routes
 from coterie.gateway.views import one, page_of, token_check
 
 
+def _sessions(view: SemaphoreView) -> list[str]:
+    return [each.session for each in view.holders] + [each.session for each in view.waiters]
+
+
 def _weight(view: SemaphoreView) -> int:
     return 1 + len(view.holders) + len(view.waiters)
 
@@ -17,6 +21,8 @@ ROUTES = routes(
     {
         "POST /v1/semaphores/{name}/check": token_check("semaphores"),
         "GET /v1/semaphores/{name}": one("semaphores", SemaphoreNotFound),
-        "GET /v1/semaphores": page_of("semaphores", SemaphorePage, lambda view: view.name, _weight),
+        "GET /v1/semaphores": page_of(
+            "semaphores", SemaphorePage, lambda view: view.name, _weight, _sessions
+        ),
     },
 )

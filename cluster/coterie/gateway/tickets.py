@@ -63,6 +63,10 @@ def show_ticket(context: ReadContext, request: ParsedRequest) -> TicketView:
     return found
 
 
+def _sessions(view: ResourceView) -> list[str | None]:
+    return [each.claimant for each in view.tickets] + [each.session for each in view.waiters]
+
+
 def _weight(view: ResourceView) -> int:
     data_bytes = sum(0 if ticket.data is None else len(ticket.data) for ticket in view.tickets)
     return 1 + len(view.tickets) + len(view.waiters) + data_bytes // _BYTES_PER_WEIGHT
@@ -83,7 +87,9 @@ ROUTES = routes(
         "POST /v1/resources/{name}/tickets/{ticket}/check": check,
         "GET /v1/resources/{name}/tickets/{ticket}": show_ticket,
         "GET /v1/resources/{name}": one("tickets", ResourceNotFound),
-        "GET /v1/resources": page_of("tickets", ResourcePage, lambda view: view.name, _weight),
+        "GET /v1/resources": page_of(
+            "tickets", ResourcePage, lambda view: view.name, _weight, _sessions
+        ),
     },
     makers={
         "POST /v1/resources/{name}/tickets": issue,

@@ -29,6 +29,14 @@ import { timeline } from "./history.js";
 const TABS = { locks: "Locks", semaphores: "Semaphores", resources: "Tickets", barriers: "Barriers" };
 const LISTED_MAX = 5;
 
+const searchField = () => filter("search", "Search by name or client");
+
+/**
+ * Order one page. The node can order only locks by their queues.
+ * @type {(a: {waiters: unknown[]}, b: {waiters: unknown[]}) => number}
+ */
+const byQueue = (a, b) => b.waiters.length - a.waiters.length;
+
 /** @type {Page} */
 export async function locks(reader, { search, after }) {
   const params = { search, after, order: "queue", entries: 1, explain: true };
@@ -37,11 +45,7 @@ export async function locks(reader, { search, after }) {
     may("read sessions") && !search && !after ? reader.get("/v1/deadlocks") : null,
   ]);
   return [
-    heading(
-      "Locks",
-      "Holders and waiters, longest queue first.",
-      filter("search", "Search by name or client"),
-    ),
+    heading("Locks", "Holders and waiters, longest queue first.", searchField()),
     pageTabs(TABS),
     cycles && deadlocks(cycles),
     table(rows, (lock) => lock.name, {
@@ -97,12 +101,12 @@ export async function lock(reader, { name = "" }) {
 }
 
 /** @type {Page} */
-export async function semaphores(reader, { prefix, after }) {
-  const { rows, next } = await reader.list("/v1/semaphores", { prefix, after }, (page) => page.semaphores);
+export async function semaphores(reader, { search, after }) {
+  const { rows, next } = await reader.list("/v1/semaphores", { search, after }, (page) => page.semaphores);
   return [
-    heading("Semaphores", "Units under a limit.", filter("prefix", "Name starts with")),
+    heading("Semaphores", "Units under a limit.", searchField()),
     pageTabs(TABS),
-    table(rows, (row) => row.name, {
+    table(rows.sort(byQueue), (row) => row.name, {
       Semaphore: (row) => row.name,
       "Units held": ({ held, limit }) => meter(held / (limit || 1), `${number(held)} of ${number(limit)}`),
       Holders: (row) =>
@@ -121,16 +125,12 @@ export async function semaphores(reader, { prefix, after }) {
 }
 
 /** @type {Page} */
-export async function resources(reader, { prefix, after }) {
-  const { rows, next } = await reader.list("/v1/resources", { prefix, after }, (page) => page.resources);
+export async function resources(reader, { search, after }) {
+  const { rows, next } = await reader.list("/v1/resources", { search, after }, (page) => page.resources);
   return [
-    heading(
-      "Tickets",
-      "Resources that providers offer and clients claim.",
-      filter("prefix", "Name starts with"),
-    ),
+    heading("Tickets", "Resources that providers offer and clients claim.", searchField()),
     pageTabs(TABS),
-    table(rows, (row) => row.name, {
+    table(rows.sort(byQueue), (row) => row.name, {
       Resource: (row) => row.name,
       "Free tickets": (row) => `${number(row.free_count)} of ${number(row.ticket_count)}`,
       Holders: (row) =>
@@ -145,12 +145,12 @@ export async function resources(reader, { prefix, after }) {
 }
 
 /** @type {Page} */
-export async function barriers(reader, { prefix, after }) {
-  const { rows, next } = await reader.list("/v1/barriers", { prefix, after }, (page) => page.barriers);
+export async function barriers(reader, { search, after }) {
+  const { rows, next } = await reader.list("/v1/barriers", { search, after }, (page) => page.barriers);
   return [
-    heading("Barriers", "Sessions that wait until all have arrived.", filter("prefix", "Name starts with")),
+    heading("Barriers", "Sessions that wait until all have arrived.", searchField()),
     pageTabs(TABS),
-    table(rows, (row) => row.name, {
+    table(rows.sort(byQueue), (row) => row.name, {
       Barrier: (row) => row.name,
       Size: (row) => row.size,
       Inside: (row) =>
@@ -173,7 +173,7 @@ export function advice({ advice, session }, holders) {
   if (!advice) return null;
   const text = sentence(advice);
   const id = holders.find((holder) => holder.session !== session)?.session;
-  return id ? nameOf(id, (name) => text.replace(`session ${id}`, () => name)) : text;
+  return id ? nameOf(id, (name) => text.replace(`session ${id}`, () => `session "${name}"`)) : text;
 }
 
 /** @param {number} ms */

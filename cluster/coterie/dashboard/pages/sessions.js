@@ -29,9 +29,9 @@ import { advice, more } from "./locks.js";
  */
 const PAGE_OF = {
   lock: ["lock", "name"],
-  semaphore: ["semaphores", "prefix"],
-  ticket: ["resources", "prefix"],
-  barrier: ["barriers", "prefix"],
+  semaphore: ["semaphores", "search"],
+  ticket: ["resources", "search"],
+  barrier: ["barriers", "search"],
   tube: ["tube", "name"],
   task: ["pool", "name"],
 };
