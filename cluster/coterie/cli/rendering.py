@@ -83,10 +83,10 @@ def detail(item: Mapping[str, Any], output: str) -> str:
     lists = {key: value for key, value in item.items() if _is_list_of_objects(value)}
     fields = list(_flat({key: value for key, value in item.items() if key not in lists}))
     if output == "lines":
-        lines = [f"{key}\t{cell(value)}" for key, value in fields]
+        lines = [f"{key}\t{cell(value, sys.maxsize)}" for key, value in fields]
         for key, objects in lists.items():
             for each in objects:
-                members = (f"{name}={cell(value)}" for name, value in _flat(each))
+                members = (f"{name}={cell(value, sys.maxsize)}" for name, value in _flat(each))
                 lines.append("\t".join((key, *members)))
         return "\n".join(lines)
     width = max((len(_without_unit(key)) for key, _ in fields), default=0)
