@@ -202,6 +202,10 @@ async def test_hostile_names_on_a_phone_through_a_proxy(
         await expect(page.get_by_role("main")).to_contain_text("cannot request the name")
         with pytest.raises(Error, match="TrustedHTML"):
             await page.evaluate("document.body.innerHTML = '<b>'")
+        await page.route("**/v1/**", lambda route: route.fulfill(status=503, body="no backend"))
+        await page.get_by_role("link", name="Locks").click()
+        await expect(page.get_by_role("banner")).to_contain_text("No connection")
+        await page.unroute_all(behavior="wait")
         await page.close()
 
 

@@ -7,7 +7,7 @@ const SEARCH_REQUESTS_MAX = 40;
 const READ_TIMEOUT_MS = 10_000;
 const TOKEN_KEY = `coterie-token ${location.pathname}`;
 
-/** A failed request. `status` is 0 if there was no response. */
+/** A failed request. `status` is 0 if the node did not respond. */
 export class Problem extends Error {
   /**
    * @param {number} status
@@ -64,8 +64,8 @@ export async function request(path, init = {}) {
   if (response.ok) return response;
   // The error page of a proxy is not a problem document.
   const { detail, definite } = await response.json().catch(() => ({}));
-  const fallback = `the request failed with HTTP status ${response.status}`;
-  throw new Problem(response.status, detail ?? fallback, definite === true);
+  if (detail) throw new Problem(response.status, detail, definite);
+  throw new Problem(0, `a proxy responded with HTTP status ${response.status} instead of this node`, false);
 }
 
 /**

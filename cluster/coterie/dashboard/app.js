@@ -113,7 +113,7 @@ const frame = () => html`
   </header>
   <main tabindex="-1">${notices()}${body()}</main>`;
 
-const isOffline = () => state.problem !== null && [0, 502, 504].includes(state.problem.status);
+const isOffline = () => state.problem?.status === 0;
 
 function menu() {
   const entries = Object.entries(MENU).map(([title, pages]) => {
