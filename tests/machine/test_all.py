@@ -123,8 +123,8 @@ class Laws:
                 is_orphan = -1
                 rows = [row for row in rows if not row[is_orphan]]
             elif kind in {"jobs", "tasks"}:
-                # The last error can have the session id.
-                rows = [row[:-1] for row in rows]
+                # The last error, and the last run of a task, can have the session id.
+                rows = [row[: -2 if kind == "tasks" else -1] for row in rows]
             if kind not in MEMORY:
                 left = ended.intersection(texts(rows))
                 assert not left, f"{kind} still know of {left}"
@@ -377,5 +377,6 @@ def test_the_walks_cover_all_primitives(seed: int) -> None:
         "LockGranted LocksGranted UnitsGranted TicketClaimed TicketIssued TurnAccepted RoomJoined "
         "Reserved JobPut Worked Batched BatchRefused BatchUnfit Queued LockHeld"
     )
-    assert not set(wanted.split()) - set(met), met
+    missing = set(wanted.split()) - set(met)
+    assert not missing
     assert full > WALKS // 2
