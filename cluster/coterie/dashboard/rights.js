@@ -2,7 +2,7 @@
 
 const VERBS = ["read", "use", "admin"];
 
-/** @type {Api.Identity} */
+/** @type {Api.Reads["/v1/whoami"]} */
 export const identity = { principal: "", roles: [], rights: [] };
 
 /**
