@@ -261,7 +261,7 @@ async def measure(cluster: LargeCluster, sessions: list[str], size: int, renewal
     "--size",
     type=click.IntRange(10_000, limits.SESSIONS_MAX),
     default=limits.SESSIONS_MAX,
-    help="Sessions, each with a lock. A million need about 8 GB of memory.",
+    help="Sessions, each with a lock. A million need about 12 GB of memory.",
 )
 @click.option("--renewals", type=click.IntRange(1_000), default=10_000, help="Per second.")
 @click.option("--folder", type=click.Path(exists=True, file_okay=False), help="Selects the disk.")
