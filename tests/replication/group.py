@@ -384,6 +384,7 @@ class Group(Network):
         self.members = {
             name: Member(name, SimDisk(random.Random(f"{seed} disk {name}"))) for name in self.names
         }
+        self.identities: dict[str, str] = {}
         self._seed = seed
         self._segment_bytes = segment_bytes
         for name in self.names if started else ():
@@ -461,6 +462,7 @@ class Group(Network):
         dumper = PatientDumper(store)
         engine = Engine(
             node=name,
+            identity=self.identities.get(name, ""),
             founders=None if name in self._wiped else self.founders,
             journal=Journal.open(member.disk, segment_bytes=self._segment_bytes, reserve=False),
             snapshots=store,

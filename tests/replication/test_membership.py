@@ -253,6 +253,41 @@ def test_a_late_response_of_the_replaced_disk_does_not_count(make: Make) -> None
     assert change(group, with_node(now(group), "c", is_voter=True)) is None
 
 
+def test_a_new_data_folder_is_not_elected_as_its_predecessor(make: Make) -> None:
+    """While it catches up, its log contains old members, in which a node with its name is a voter."""
+    group = make(3, settings=EngineSettings(append_bytes_max=500))
+    engine = group.elect("a")
+    assert change(group, with_node(now(group), "c", is_voter=False, identity="old")) is None
+    group.until(lambda: engine.lag_of("c") == 0)
+    assert change(group, with_node(now(group), "c", is_voter=True)) is None
+    group.isolate("b")
+    group.propose("a", *(b"%300d" % number for number in range(8)))
+    group.until(lambda: len(group.toy("a").payloads) == 8)
+    group.crash("c")
+    group.wipe("c")
+    group.identities["c"] = "new"
+    limits = {"b": group.engine("b").last_index, "c": engine.last_index - 1}
+    group.heal()
+    group.drop(
+        lambda packet: (
+            isinstance(packet.message, Append)
+            and packet.source == "a"
+            and any(index > limits[packet.target] for index, _, _ in packet.message.entries)
+        )
+    )
+    group.run(0.15)
+    engine.change_members(
+        with_node(now(group), "c", is_voter=False, identity="new"), lambda _: None
+    )
+    group.start("c")
+    group.until(lambda: group.engine("c").last_index > limits["b"])
+    group.crash("a")
+    # The node, not the engine, ignores the votes of a new data folder.
+    group.engine("b").may_lead = False
+    group.run(3.0)
+    assert group.leader is None
+
+
 def test_only_an_empty_node_founds_a_cluster(make: Make) -> None:
     """`found` on all nodes at once gives the same cluster as `founders`."""
     group = make(3, founders=0)

@@ -214,6 +214,7 @@ class Node:
         snapshots = SnapshotStore(disk)
         self.engine = Engine(
             node=settings.node,
+            identity=identity.unique,
             founders=settings.founders,
             journal=journal,
             snapshots=snapshots,

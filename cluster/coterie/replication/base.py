@@ -78,6 +78,7 @@ class EngineBase(syncobj.SyncObj):
         self,
         *,
         node: str,
+        identity: str,
         founders: Members | None,
         journal: Journal,
         snapshots: SnapshotStore,
@@ -99,6 +100,7 @@ class EngineBase(syncobj.SyncObj):
         self._members = MembersLog()
         self._followed: dict[str, Member] = {}
         self._name = node
+        self._identity = identity
         # The other voters, and the learners.
         self._voters: dict[str, Peer] = {}
         self._learners: dict[str, Peer] = {}
@@ -183,10 +185,14 @@ class EngineBase(syncobj.SyncObj):
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node counts in majorities."""
+        """Whether this node counts in majorities.
+
+        While a new data folder catches up, old members name its predecessor. It must not be elected as that
+        voter, because it lacks the entries that the predecessor has acknowledged.
+        """
         members = self._members.latest
         member = None if members is None else members.nodes.get(self._name)
-        return member is not None and member.is_voter
+        return member is not None and member.is_voter and member.identity in ("", self._identity)
 
     @property
     def is_settled_leader(self) -> bool:

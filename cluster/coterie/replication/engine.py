@@ -64,6 +64,7 @@ class Engine(Elections):
 
     Args:
         node: name of this node.
+        identity: of its data folder.
         founders: members of a new cluster, if the journal is empty, and the same on all of them.
             None: wait until a leader adds this node, or `found` is called.
         journal, snapshots: recovered from the same disk.
@@ -79,6 +80,7 @@ class Engine(Elections):
         self,
         *,
         node: str,
+        identity: str,
         founders: Members | None,
         journal: Journal,
         snapshots: SnapshotStore,
@@ -98,6 +100,7 @@ class Engine(Elections):
         self._ahead: Callable[[], None] | None = None
         super().__init__(
             node=node,
+            identity=identity,
             founders=founders,
             journal=journal,
             snapshots=snapshots,
