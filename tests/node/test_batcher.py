@@ -180,8 +180,26 @@ def test_urgent_and_ordinary_requests_do_not_wait_for_large_ones() -> None:
     batcher.add(A, 1, ForwardedRequest(4, commands.encode(AcquireLock("s", "a"))))
     batcher.add(A, 1, ForwardedRequest(5, commands.encode(ReleaseTasks("s", "a", ()))))
     batcher.add(A, 1, ForwardedRequest(6, commands.encode(KeepAlive("s"))))
-    found = [numbers(sealed(batcher)[0])[0][1] for _ in range(3)]
-    assert found == [[5, 6, 4, 1], [2], [3]]
+    assert numbers(sealed(batcher)[0]) == [("a", [5, 6, 4, 1])]
+
+
+def test_large_requests_pause_only_while_there_are_ordinary_ones() -> None:
+    """For twice the time that they took."""
+    batcher = Batcher()
+    for seq in range(1, 5):
+        batcher.add(A, 1, ForwardedRequest(seq, b"x", work=1_000))
+    batcher.add(A, 1, ForwardedRequest(5, commands.encode(AcquireLock("s", "a"))))
+    assert sealed(batcher, 100)[1] == 2
+    batcher.applied(99, 101)
+    assert sealed(batcher, 120)[1] == 0
+    batcher.applied(100, 130)
+    assert batcher.due_ms == 190
+    batcher.add(A, 1, request(6))
+    assert batcher.due_ms == 0
+    assert numbers(sealed(batcher, 189)[0]) == [("a", [6])]
+    assert numbers(sealed(batcher, 190)[0]) == [("a", [2])]
+    batcher.applied(190, 1_000)
+    assert [sealed(batcher, now_ms)[1] for now_ms in (1_249, 1_250, 1_250)] == [0, 1, 1]
 
 
 def test_large_requests_do_not_fill_the_queue_of_others() -> None:

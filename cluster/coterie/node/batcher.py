@@ -7,10 +7,14 @@ There are three queues, so that no client can lose a lease because others send m
 such as keepalives and releases, ordinary ones, and large ones, such as batches. An entry takes a limited
 amount of work from each. A connection has one request in progress, and a channel a limited number, so
 within a queue, the order of arrival lets clients take turns.
+
+Nodes do nothing else while they apply a large request. If there are also ordinary requests, large ones
+therefore get only a third of the time.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 
 from coterie.api.contract import COMMANDS
@@ -22,8 +26,15 @@ from coterie.wire.frames import ForwardedRequest
 # Size of an encoded request without its body: numbers, lengths, and the key.
 _OVERHEAD_BYTES = 48
 
-# A request with more work than this is large.
+# A request with more work or more bytes than this is large.
 _WORK_LARGE = 100
+_BYTES_LARGE = 256 << 10
+
+# Large requests pause for this multiple of the time that the last ones took, within a limit.
+_PAUSE = 2
+_PAUSE_MS_MAX = 250
+# They do so for this time after an ordinary request.
+_SHARED_MS = 1_000
 
 # Their encoded numbers, which are the second item of an encoded command.
 _URGENT = frozenset(cbor.encode(kind.__struct_config__.tag) for kind in COMMANDS if kind.is_urgent)
@@ -66,9 +77,24 @@ class Batcher:
         self._acks: dict[Origin, tuple[int, int]] = {}
         # The last acknowledgement stored: consecutive requests often have the same origin.
         self._noted: tuple[Origin, int, int] | None = None
+        # Cluster times: of the last entries with ordinary and with large requests, and the end of the pause.
+        # That is infinite until the large ones are applied.
+        self._ordinary_ms = self._large_ms = self._pause_ends_ms = -math.inf
 
     def __len__(self) -> int:
         return len(self._urgent.requests) + len(self._ordinary.requests) + len(self._large.requests)
+
+    @property
+    def due_ms(self) -> float:
+        """Cluster time from which an entry would contain requests; infinite if that is unknown."""
+        if self._urgent.requests or self._ordinary.requests:
+            return 0
+        return self._pause_ends_ms if self._large.requests else math.inf
+
+    def applied(self, entry_ms: int, now_ms: int) -> None:
+        """Note that the leader has applied the entry with this time."""
+        if self._pause_ends_ms == math.inf and entry_ms >= self._large_ms:
+            self._pause_ends_ms = now_ms + min(_PAUSE * (now_ms - self._large_ms), _PAUSE_MS_MAX)
 
     def add(self, origin: Origin, ack: int, request: ForwardedRequest, heard: int = 0) -> bool:
         """Queue one request. Return False if the queue is full; the request certainly does not
@@ -76,7 +102,7 @@ class Batcher:
         """
         body = request.body
         size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
-        if request.work > _WORK_LARGE:
+        if request.work > _WORK_LARGE or size > _BYTES_LARGE:
             queue = self._large
         elif body[1:2] in _URGENT or body[1:3] in _URGENT or request.internal:
             queue = self._urgent
@@ -108,7 +134,12 @@ class Batcher:
         groups: dict[Origin, list[ForwardedRequest]] = {}
         group: list[ForwardedRequest] = []
         count, last = 0, None
-        for queue in self._queues:
+        if self._ordinary.requests:
+            self._ordinary_ms = now_ms
+        has_large = self._large.requests and now_ms >= self._pause_ends_ms
+        if has_large and now_ms < self._ordinary_ms + _SHARED_MS:
+            self._large_ms, self._pause_ends_ms = now_ms, math.inf
+        for queue in self._queues if has_large else (self._urgent, self._ordinary):
             requests, work, room = queue.requests, self._entry_work_max, self._entry_bytes_max
             taken = 0
             while requests:
@@ -138,6 +169,7 @@ class Batcher:
         the next leader.
         """
         self._urgent, self._ordinary, self._large = self._queues = _Queue(), _Queue(), _Queue()
+        self._pause_ends_ms = -math.inf
         self._forget_acks()
 
     def _forget_acks(self) -> None:

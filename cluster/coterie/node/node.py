@@ -662,6 +662,9 @@ class Node:
             self._reads.serve(self.engine.applied_index)
         if self.machine.index != self._told_index:
             self._told_index = self.machine.index
+            if self._cluster_clock.leads:
+                now_ms = self._cluster_clock.now_ms(self._clock())
+                self._batcher.applied(self.machine.now_ms, now_ms)
             # The new state may cause more work, such as a snapshot, so this node is not idle yet.
             self._tick_at = min(self._tick_at, self._round_at + self.settings.round_every)
             for listener in list(self._listeners):
@@ -1421,7 +1424,7 @@ class Node:
 
     def _is_due(self, now: float) -> bool:
         """On the leader: return whether there is content for an entry, even if it is only the time."""
-        if self._batcher:
+        if self._batcher.due_ms <= self._cluster_clock.now_ms(now):
             return True
         if self.engine.last_index > self.engine.applied_index:
             # The entry in progress contains a time. Deadlines that are due are checked when it is
@@ -1442,8 +1445,10 @@ class Node:
         # The status may be a little late, so that it is sent together with a heartbeat.
         delay = max(min(self._tick_at, self._status_at + self.settings.sweep_every) - now, 0.0)
         if self._cluster_clock.leads and engine.can_take_entry:
-            if self._batcher or self._fresh:
+            due_in = (self._batcher.due_ms - self._cluster_clock.now_ms(now)) / 1000
+            if due_in <= 0 or self._fresh:
                 return 0.0
+            delay = min(delay, due_in)
             deadline_ms = self.machine.next_deadline_ms()
             if deadline_ms is not None:
                 until = (deadline_ms - self._cluster_clock.now_ms(now)) / 1000
