@@ -304,6 +304,7 @@ def _settings(config: Config) -> NodeSettings:
         http=config.advertise_http,
         version=__version__,
         fronts=_advertised(config),
+        access=config.access,
         segment_bytes=config.segment_bytes,
         finish_upgrade_after=config.finish_upgrade_after_ms / 1000 or None,
         engine=EngineSettings(

@@ -36,6 +36,13 @@ def state(**more: Any) -> ClusterState:
 class TestJudging:
     """Verdicts and their reasons."""
 
+    def test_a_node_without_the_access_control_of_the_others(self) -> None:
+        nodes = [node("n1", access=False), node("n2", access=False), node("n3")]
+        assert judge(state(nodes=nodes), {}) == (HEALTHY, [])
+        nodes[0]["access"] = True
+        verdict, (reason,) = judge(state(nodes=nodes), {})
+        assert (verdict, reason.startswith("n2 has no access control")) == (DEGRADED, True)
+
     def test_the_view_of_the_newest_leader_is_used(self) -> None:
         """A disconnected node has an old term."""
         old = state(asked="n2", term=2, leader="n2")

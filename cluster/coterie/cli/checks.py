@@ -182,6 +182,8 @@ def cluster_health(
     for reason in reasons:
         if "diverged" in reason:
             cure = "stop the node that differs from the others, keep its data, and replace it"
+        elif "no access control" in reason:
+            cure = "set access = true, and restart it"
         elif "has lost its data" in reason:
             cure = "or restore its data folder, if its disk still exists"
         else:

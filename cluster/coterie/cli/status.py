@@ -142,6 +142,12 @@ def judge(best: ClusterState | None, failures: dict[str, str]) -> tuple[int, lis
         for node in best.nodes
         if node.diverged
     )
+    if any(node.access for node in best.nodes):
+        reasons.extend(
+            f"{node.id} has no access control, unlike other nodes: its clients may do everything"
+            for node in best.nodes
+            if node.access is False
+        )
     if best.leader is None:
         return UNAVAILABLE, reasons
     return (DEGRADED if reasons else HEALTHY), reasons

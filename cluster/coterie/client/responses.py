@@ -96,6 +96,7 @@ class NodeState(msgspec.Struct, frozen=True):
     address: str | None = None
     member: str | None = None
     replaces: str | None = None
+    access: bool | None = None
 
 
 class ClusterState(msgspec.Struct, frozen=True):

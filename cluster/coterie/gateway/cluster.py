@@ -60,7 +60,8 @@ class NodeView(msgspec.Struct, frozen=True):
     node that is removed when this one is a voter.
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last backup since
-    its process started, in milliseconds since 1970. These and `storage` are as last reported.
+    its process started, in milliseconds since 1970. `access`: it requires access tokens.
+    These and `storage` are as last reported.
     """
 
     id: str
@@ -81,6 +82,7 @@ class NodeView(msgspec.Struct, frozen=True):
     memory: float | None
     storage: Storage | None
     backup_at_ms: int | None
+    access: bool | None
 
 
 class ClusterView(msgspec.Struct, frozen=True):

@@ -516,6 +516,7 @@ class Node:
             memory=round(self._memory, 3),
             storage=self._storage,
             backup_at_ms=self._backup_at_ms,
+            access=self.settings.access,
         )
         peers = self._peers.statuses(
             now,
@@ -1357,6 +1358,7 @@ class Node:
                 memory=int(self._memory * 1_000),
                 storage=self._storage,
                 backup_at_ms=self._backup_at_ms,
+                access=self.settings.access,
             ),
         )
 

@@ -19,7 +19,7 @@ class NodeStatus:
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data) or none. replaces: the node that is
     removed when this one is a voter.
-    memory: used share of its memory limit. storage, backup_at_ms: see `Status`.
+    memory: used share of its memory limit. storage, backup_at_ms, access: see `Status`.
     """
 
     id: str
@@ -41,6 +41,7 @@ class NodeStatus:
     memory: float | None = None
     storage: Storage | None = None
     backup_at_ms: int | None = None
+    access: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,4 +195,5 @@ class Peers:
             memory=None if status is None else status.memory / 1_000,
             storage=None if status is None else status.storage,
             backup_at_ms=None if status is None else status.backup_at_ms,
+            access=None if status is None else status.access,
         )
