@@ -39,11 +39,11 @@ demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing l
 TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope-reorder
 
 .PHONY: test
-test: lint types contracts toxiproxy programs ## everything that must hold: lint, types, contracts, tests
+test: lint types contracts toxiproxy programs ## lint, types, contracts, and all tests except the long ones
 	@$(TESTS) -m "not long" $(ARGS)
 
 .PHONY: long
-long: toxiproxy programs ## the tests that take longest: floods, browsers, recipes, more seeds; CI runs them too
+long: toxiproxy programs ## the tests that take longest: most of real clusters, browsers, recipes; CI runs them too
 	@$(TESTS) -m long $(ARGS)
 
 .PHONY: unit

@@ -8,6 +8,7 @@ import gc
 import logging
 import os
 import random
+import re
 import signal
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -22,6 +23,12 @@ from tests.walks import FACTOR, scaled
 pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
 
 LEFTOVER_GRACE_S = 5.0
+
+LONG = re.compile(
+    r"tests/(integration/(?!test_(kills|partitions|releases|sdk|toxiproxy|ttl|upgrade)\.py)"
+    r"|gateway/test_openapi_fuzz|jepsen/test_(runner|testbed|zoo)|test_installing|testing/test_plugin)"
+)
+"""Files with the mark `long`: most tests of real clusters, and the slowest others."""
 
 # All runs have the same examples, except for longer ones (tests/walks.py). There is no deadline, because
 # the machine may be busy.
@@ -79,6 +86,12 @@ def pytest_asyncio_loop_factories(
 
             loops["uvloop"] = uvloop.new_event_loop
     return loops
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests of long files."""
+    if LONG.match(item.nodeid):
+        item.add_marker("long")
 
 
 def pytest_collection_finish() -> None:
