@@ -64,9 +64,9 @@ def locks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     """The end of a session releases only one lock."""
     take = LockTable.take
 
-    def forgetful(self: LockTable, name: str, token: int) -> None:
+    def forgetful(self: LockTable, name: str, *grant: object) -> None:
         if name != "sim-west":
-            take(self, name, token)
+            take(self, name, *grant)
 
     monkeypatch.setattr(LockTable, "take", forgetful)
 

@@ -191,6 +191,13 @@ class ProcessCluster(Closing):
         Raises:
             RuntimeError: the cluster has no access control, so the rights would have no effect.
             Refused: a right is invalid.
+
+        Examples:
+            >>> from coterie.testing import ProcessCluster
+            >>> with ProcessCluster(tmp_path, nodes=1, access=True) as cluster:
+            ...     mailer = cluster.sync_client(token=cluster.token("use jobs/mail"))
+            ...     print(mailer.tube("mail").put("hello").state)
+            ready
         """
         if not self._access:
             raise RuntimeError("access control is off; use the mark or setting coterie_access")
