@@ -48,6 +48,7 @@ async def test_show_the_cluster(api: Api) -> None:
                 "memory": None,
                 "storage": None,
                 "backup_at_ms": None,
+                "access": None,
             }
         ],
     }
