@@ -90,6 +90,27 @@ async def test_calls_share_a_connection_until_it_is_full(way: Way, client: Clien
     assert way.opened == 3
 
 
+async def test_a_full_message_is_sent_immediately(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cluster can then work on it while the client makes its next requests."""
+    await client.lock("opens the channel")
+    steps: list[str] = []
+    write = channel.Channel._write
+
+    def record(self: channel.Channel, opcode: int, payload: bytes) -> None:
+        steps.append("message")
+        write(self, opcode, payload)
+
+    async def read() -> None:
+        steps.append("request")
+        await client.lock("orders")
+
+    monkeypatch.setattr(channel.Channel, "_write", record)
+    await asyncio.gather(*(read() for _ in range(channel.ITEMS_PER_MESSAGE + 1)))
+    assert steps == ["request"] * channel.ITEMS_PER_MESSAGE + ["message", "request", "message"]
+
+
 @pytest.mark.parametrize("how", ["was closed", "has expired", "taken away"])
 async def test_a_loss_is_known_without_a_renewal(
     node: LocalNode, client: Client, other: Client, how: str

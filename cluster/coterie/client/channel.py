@@ -1,7 +1,7 @@
 """A channel: one WebSocket to a node, with many requests in progress.
 
-The requests of one loop iteration are sent in one message. `docs/pages/reference/channel.md` describes
-the protocol.
+The requests of one loop iteration share messages. `docs/pages/reference/channel.md` describes the
+protocol.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 # Larger requests use HTTP, so that they do not delay keepalives.
 ITEM_BYTES_MAX: Final = TEXT_LENGTH_MAX
-# Even with the largest items, a message is within the limits of a node.
-ITEMS_PER_MESSAGE: Final = 128
+# A full message is sent immediately, so that the cluster works while the client prepares the next one.
+ITEMS_PER_MESSAGE: Final = 32
 # An unused channel is closed before a node or a proxy does that, perhaps while a request is sent.
 IDLE_S: Final = 15.0
 # A node confirms a cancellation immediately. Otherwise, the connection may be dead.
@@ -110,6 +110,8 @@ class Channel(asyncio.Protocol):
         if not self._unsent:
             self._loop.call_soon(self._flush)
         self._unsent[id] = item
+        if len(self._unsent) == ITEMS_PER_MESSAGE:
+            self._flush()
         return True
 
     def cancel(self, id: int) -> bool:

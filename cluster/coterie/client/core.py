@@ -23,7 +23,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Container, Generator, Iterable, Mapping
 from functools import lru_cache
-from typing import Any, Literal, Protocol, TypeGuard, TypeVar
+from typing import Any, Literal, Protocol, TypeGuard, TypeVar, final
 from urllib.parse import quote
 
 import msgspec
@@ -161,6 +161,7 @@ class Response(msgspec.Struct, frozen=True):
     stale_ms: int | None = None
 
 
+@final
 class Send(msgspec.Struct, frozen=True):
     """Step: send a request to a node, with a time limit of `timeout_ms`.
 
@@ -180,18 +181,21 @@ class Send(msgspec.Struct, frozen=True):
     pause_ms: int | None
 
 
+@final
 class Pause(msgspec.Struct, frozen=True):
     """Step: call `resumed` if no attempt ends within this time; None: wait until one ends."""
 
     pause_ms: int | None
 
 
+@final
 class Done(msgspec.Struct, frozen=True):
     """Step: the call succeeded."""
 
     answer: Response
 
 
+@final
 class Failed(msgspec.Struct, frozen=True):
     """Step: the call failed. `error.definite` means that it certainly had no effect."""
 

@@ -28,9 +28,9 @@ from coterie.client.core import (
     Broken,
     Call,
     ClientClosed,
-    Done,
     Endpoints,
     Failed,
+    Pause,
     RawResponse,
     Request,
     Response,
@@ -142,9 +142,10 @@ class Transport:
         exchanges: list[Exchange] = []
         step = call.begin(self._clock())
         try:
-            while not isinstance(step, (Done, Failed)):
+            # `isinstance` is slow for Structs.
+            while type(step) is Send or type(step) is Pause:
                 now = loop.time()
-                if isinstance(step, Send):
+                if type(step) is Send:
                     exchanges.append(self._start(step, request, now))
                 resume_at = math.inf if step.pause_ms is None else now + step.pause_ms / 1_000
                 while (ended := _ended(exchanges, now)) is None and now < resume_at:
@@ -170,7 +171,7 @@ class Transport:
         finally:
             if exchanges:
                 await self._cancel(exchanges, request)
-        if isinstance(step, Failed):
+        if type(step) is Failed:
             raise step.error
         return step.answer
 
