@@ -10,7 +10,6 @@ cannot stop a node. An invalid envelope raises an error, because no correct lead
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from typing import Annotated
 
@@ -58,28 +57,16 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 def encode(now_ms: int, wall_ms: int, groups: Sequence[EncodedGroup] = ()) -> bytes:
     """Encode one entry. Without groups, it contains only the time."""
-    # The head of a list contains only its length, so the rest can be appended separately.
-    times = cbor.encode((VERSION, now_ms, wall_ms))[1:]
-    parts = [b"\x84", times, _array_head(len(groups))]
-    for group in groups:
-        names = cbor.encode((*group.origin, group.ack))[1:]
-        parts += (b"\x85", names, _array_head(len(group.requests)))
-        for request in group.requests:
-            seq, body, key = request.seq, request.body, request.key
-            has_key = key is not None or request.fingerprint is not None
-            head = 0x85 if has_key else 0x84
-            # Encoded here for speed, with a head that fits nearly all requests.
-            if seq < _SEQ_END and len(body) < _BODY_END:
-                parts.append(_REQUEST_HEAD(head, 0x1A, seq, 0x59, len(body)))
-                parts.append(body)
-            else:
-                parts += (bytes([head]), cbor.encode(seq), cbor.encode(body))
-            if has_key:
-                parts.append(cbor.encode((key, request.fingerprint, request.applied))[1:])
-            else:
-                parts.append(b"\xf6\xf6")
-        parts.append(cbor.encode(group.heard))
-    return b"".join(parts)
+    rows = [
+        [*group.origin, group.ack, list(map(_row, group.requests)), group.heard] for group in groups
+    ]
+    return cbor.encode([VERSION, now_ms, wall_ms, rows])
+
+
+def _row(request: ForwardedRequest) -> list[object]:
+    if request.key is None and request.fingerprint is None:
+        return [request.seq, request.body, None, None]
+    return [request.seq, request.body, request.key, request.fingerprint, request.applied]
 
 
 def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> LogEntry:
@@ -118,13 +105,3 @@ def _read(group: _Group, codec: commands.Codec) -> Group:
         ),
         group.heard,
     )
-
-
-def _array_head(count: int) -> bytes:
-    return bytes([0x80 + count]) if count < 24 else _ARRAY_HEAD(0x9A, count)
-
-
-_ARRAY_HEAD = struct.Struct(">BI").pack
-_REQUEST_HEAD = struct.Struct(">BBIBH").pack
-_SEQ_END = 1 << 32
-_BODY_END = 1 << 16

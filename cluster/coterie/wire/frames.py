@@ -141,10 +141,10 @@ class TermNotice(RaftMessage, frozen=True, tag=10):
 # Messages between nodes, above Raft.
 
 
-class ForwardedRequest(msgspec.Struct, frozen=True, array_like=True):
-    """An encoded command that is sent to the leader (see `Request`).
+class ForwardedRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An encoded command that is sent to the leader (see `LogRequest`).
 
-    applied: see `Request`; 0 without a key. internal: submitted by the node itself; a leader
+    applied: see `LogRequest`; 0 without a key. internal: submitted by the node itself; a leader
     accepts it even if clients have filled its queue. work: see `Command`.
     """
 
@@ -330,15 +330,12 @@ _TYPES: dict[int, type[PeerMessage]] = {
     kind.__struct_config__.tag: kind  # type: ignore[misc]
     for kind in RAFT_MESSAGES + NODE_MESSAGES
 }
-_TAGS = {kind: tag for tag, kind in _TYPES.items()}
 
 # Large messages are encoded here with integers of fixed width, which is valid CBOR. This needs one
 # call per entry instead of one per integer, and copies the commands only once.
 _APPEND_HEAD = struct.Struct(">3sQsQsQsQsQsI").pack
 _ENTRY_HEAD = struct.Struct(">2sQsQsI").pack
 _BYTES_HEAD = struct.Struct(">sI").pack
-_FORWARD_HEAD = struct.Struct(">3sQsQsI").pack
-_REQUEST_HEAD = struct.Struct(">2sQsI").pack
 
 
 def encode(message: PeerMessage) -> bytes:
@@ -356,9 +353,7 @@ def encode(message: PeerMessage) -> bytes:
             return _encode_append(message)  # type: ignore[arg-type]
         if kind is Snapshot:
             return _encode_snapshot(message)  # type: ignore[arg-type]
-        if kind is Forward:
-            return _encode_forward(message)  # type: ignore[arg-type]
-        return cbor.encode([_TAGS[kind], *msgspec.structs.astuple(message)])
+        return cbor.encode(message)
     except struct.error as error:
         raise WireError(f"{kind.__name__}: {error}") from None
 
@@ -417,27 +412,6 @@ def _encode_snapshot(message: Snapshot) -> bytes:
     fields = (message.term, message.beat, None if head is None else msgspec.structs.astuple(head))
     parts = [b"\x86\x02", *map(cbor.encode, fields), cbor.encode(message.offset)]
     return b"".join((*parts, _BYTES_HEAD(b"\x5a", len(message.data)), message.data))
-
-
-def _encode_forward(message: Forward) -> bytes:
-    parts = [
-        _FORWARD_HEAD(
-            b"\x85\x14\x1b", message.boot, b"\x1b", message.ack, b"\x9a", len(message.requests)
-        )
-    ]
-    for request in message.requests:
-        body, key, fingerprint = request.body, request.key, request.fingerprint
-        # Most requests have no key, are not internal, and are small.
-        is_long = key is not None or fingerprint is not None or request.internal or request.work > 1
-        fields = b"\x87\x1b" if is_long else b"\x84\x1b"
-        parts.append(_REQUEST_HEAD(fields, request.seq, b"\x5a", len(body)))
-        parts.append(body)
-        if is_long:
-            parts.append(cbor.encode(msgspec.structs.astuple(request)[2:])[1:])
-        else:
-            parts.append(b"\xf6\xf6")
-    parts.append(cbor.encode(message.heard))
-    return b"".join(parts)
 
 
 def _count_items(data: bytes) -> None:
