@@ -40,7 +40,7 @@ WORK_UNKNOWN = 1_000
 """`Command.work` if it depends on the state, and may be large. A log entry has one such command."""
 
 
-class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """Base of all commands. The integer tag is the command's number in the log: never reuse one.
 
     Attributes:
@@ -80,7 +80,7 @@ class Abandon(Command, frozen=True, tag=7):
     seq: Count
 
 
-class Outcome(msgspec.Struct, frozen=True, array_like=True):
+class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base of all outcomes. The integer tag is its number in snapshots: never reuse one.
 
     An outcome is also the HTTP response: its fields, properties and own constants are the members of

@@ -36,7 +36,7 @@ BODY_BYTES_MAX: Final = 64 * 1024
 BODY_BYTES_LIMIT: Final = 1024 * 1024
 
 
-class Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """Base of all request bodies. An unknown field is an error."""
 
 

@@ -49,6 +49,7 @@ class Core:
         names: sorted names of all objects, by collection, such as "rooms".
         quotas: how many of them may exist.
         is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
+        unsettled: kind and name of the objects whose waiters may be granted something; see `settle`.
     """
 
     def __init__(self) -> None:
@@ -73,7 +74,7 @@ class Core:
         self.names: dict[str, Sorted] = {}
         self.quotas = Quotas(self.names)
         self.is_in_atomic_batch = False
-        self._unsettled: deque[tuple[str, str]] = deque()
+        self.unsettled: deque[tuple[str, str]] = deque()
 
     def add(self, primitives: Sequence[Primitive]) -> None:
         """Set the primitives. Call this once, first."""
@@ -237,10 +238,10 @@ class Core:
         """
         owner = session or self.key
         left = None
-        if owner is not None:
+        if owner is not None and self.left.by_owner:
             left = self.left.find((owner, kind, "\n".join(names)), self.now_ms)
         if left is None:
-            return self.next_arrival(), self.now_ms
+            return self.arrivals + 1, self.now_ms
         return left.arrival, left.since_ms
 
     def park(self, place: QueueEntry, wait_ms: int) -> Parked:
@@ -322,11 +323,11 @@ class Core:
 
     def unsettle(self, kind: str, name: str) -> None:
         """Note that waiters for an object may be granted something before the next step."""
-        self._unsettled.append((kind, name))
+        self.unsettled.append((kind, name))
 
     def settle(self) -> None:
         """Grant released objects to waiters, until nothing more can be granted."""
-        unsettled = self._unsettled
+        unsettled = self.unsettled
         while unsettled:
             kind, name = unsettled.popleft()
             self.primitives[kind].settle(name)

@@ -24,7 +24,7 @@ class RequestId(msgspec.Struct, frozen=True, order=True, array_like=True, gc=Fal
     seq: int
 
 
-class LogRequest(msgspec.Struct, frozen=True):
+class LogRequest(msgspec.Struct, frozen=True, gc=False):
     """One command in an entry.
 
     Attributes:
@@ -72,7 +72,7 @@ class LogEntry(msgspec.Struct, frozen=True):
     groups: tuple[Group, ...] = ()
 
 
-class RequestOutcome(msgspec.Struct, frozen=True, array_like=True):
+class RequestOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Outcome of one request. `Queued` is followed by the final outcome in a later entry."""
 
     request: RequestId

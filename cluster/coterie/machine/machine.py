@@ -355,7 +355,8 @@ class Machine:
             request_id = RequestId(node, boot, request.seq)
             outcome = _VOID if memory is None else self._answer(memory, request_id, request)
             core.answers.append(RequestOutcome(request_id, outcome))
-            core.settle()
+            if core.unsettled:
+                core.settle()
 
     def _answer(
         self, memory: OriginOutcomes, request_id: RequestId, request: LogRequest

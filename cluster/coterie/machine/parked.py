@@ -114,12 +114,12 @@ class KeptPosition(NamedTuple):
 class KeptPositions:
     """Positions of entries that recently left their queues without a grant, oldest first."""
 
-    __slots__ = ("_by_arrival", "_by_owner")
+    __slots__ = ("_by_arrival", "by_owner")
 
     def __init__(self) -> None:
         self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
         # A session can have several entries in the queue of a semaphore.
-        self._by_owner: dict[Owner, list[int]] = {}
+        self.by_owner: dict[Owner, list[int]] = {}
 
     def __iter__(self) -> Iterator[KeptPosition]:
         return iter(self._by_arrival.values())
@@ -129,11 +129,11 @@ class KeptPositions:
         if len(self._by_arrival) >= limits.LEFT_PLACES_MAX:
             self.forget(next(iter(self._by_arrival)))
         self._by_arrival[left.arrival] = left
-        insort(self._by_owner.setdefault(left.owner, []), left.arrival)
+        insort(self.by_owner.setdefault(left.owner, []), left.arrival)
 
     def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
         """Return the first position to which this owner can still return."""
-        for arrival in self._by_owner.get(owner, ()):
+        for arrival in self.by_owner.get(owner, ()):
             left = self._by_arrival[arrival]
             if left.until_ms > now_ms:
                 return left
@@ -143,10 +143,10 @@ class KeptPositions:
         """Drop a position, if it is kept: its owner has returned, or was granted the object."""
         left = self._by_arrival.pop(arrival, None)
         if left is not None:
-            arrivals = self._by_owner[left.owner]
+            arrivals = self.by_owner[left.owner]
             arrivals.remove(arrival)
             if not arrivals:
-                del self._by_owner[left.owner]
+                del self.by_owner[left.owner]
 
     def forget_old(self, now_ms: int) -> None:
         """Drop expired positions, at most a fixed number per log entry."""

@@ -277,15 +277,15 @@ def token_of(id: str) -> int:
     return int(match[1], 16) if match else ksuids.token_of(id)
 
 
-# Only for clients of ticketd: sessions that end at regular sweeps. Their ids are in `ksuids.py`.
-
-
 def principal_of(id: str) -> str:
     """Return the mark of the principal that has opened a session; empty if it had no token.
 
     The gateway adds it to the nonce, which has no hyphen.
     """
     return id.partition("-")[2].partition("-")[2]
+
+
+# Only for clients of ticketd: sessions that end at regular sweeps. Their ids are in `ksuids.py`.
 
 
 def first_sweep(at_ms: int, sweep_ms: int) -> int:

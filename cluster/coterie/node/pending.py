@@ -16,7 +16,7 @@ from coterie.errors import CoterieError
 from coterie.wire.frames import ForwardedRequest
 
 
-class RequestAnswered(msgspec.Struct, frozen=True):
+class RequestAnswered(msgspec.Struct, frozen=True, gc=False):
     """A reply from the cluster. `index` is the log position that it reflects. Reads have no
     outcome.
     """

@@ -93,8 +93,8 @@ class Lock(msgspec.Struct, eq=False):
     """
 
     name: str
-    holders: dict[int, LockGrant] = msgspec.field(default_factory=dict)
-    queue: list[tuple[int, int, LockEntry]] = msgspec.field(default_factory=list)
+    holders: dict[int, LockGrant]
+    queue: list[tuple[int, int, LockEntry]]
     places: dict[str, LockQueueEntry] | None = None
     multis: dict[str, dict[int, MultiLockWait]] | None = None
 
@@ -124,7 +124,7 @@ class LockTable:
 
     def new(self, name: str) -> Lock:
         """Add a free lock."""
-        self.by_name[name] = lock = Lock(name)
+        self.by_name[name] = lock = Lock(name, {}, [])
         self.names.add(name)
         return lock
 
