@@ -12,7 +12,7 @@ def test_a_response_has_its_fields_in_one_order() -> None:
     response = Response(201, TokenChecked(True, 7), 7, "/v1/x", fields=(("Coterie-Stale-Ms", "9"),))
     head, _, body = rendering.message(response, 8).partition(b"\r\n\r\n")
     lines = head.decode().split("\r\n")
-    assert lines.pop().startswith("Date: ")
+    assert lines.pop(5).startswith("Date: ")
     assert lines == [
         "HTTP/1.1 201 Created",
         "Content-Type: application/json",

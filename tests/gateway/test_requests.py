@@ -189,12 +189,11 @@ def test_invalid_meta_is_refused(meta: Any) -> None:
 
 @pytest.mark.parametrize("key", ["", "a b", "ä", "x" * 256, "a\x7f"])
 def test_an_invalid_idempotency_key_is_refused(key: str) -> None:
-    assert refused(requests.idempotency_key, key).reason == {"field": "Idempotency-Key"}
+    assert refused(requests.check_key, key).reason == {"field": "Idempotency-Key"}
 
 
 def test_a_valid_idempotency_key() -> None:
-    assert requests.idempotency_key("!" * 255) == "!" * 255
-    assert requests.idempotency_key(None) is None
+    requests.check_key("!" * 255)
 
 
 QUERY = QueryReader((WAIT, LIMIT, CONSISTENCY, PREFIX))

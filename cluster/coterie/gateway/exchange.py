@@ -395,7 +395,6 @@ class ApiExchange:
     def abandon(self) -> None:
         """Stop: the client has disconnected."""
         self.is_abandoned = True
-        self._leave()
         if self._handle is not None:
             self._context.node.abandon(self._handle)
         if self._task is not None:
@@ -465,8 +464,7 @@ class ApiExchange:
                 response = service.view(self._request, stale_ms)
             else:
                 assert reply.outcome is not None
-                seconds = 0.0 if self.waits else self._context.clock() - self._started
-                response = service.settle(reply.outcome, plan.cbor, seconds)
+                response = service.settle(reply.outcome, plan.cbor)
                 index = reply.index
         except Exception as error:  # noqa: BLE001 - as above
             response = service.refusal(error, plan.cbor)
@@ -476,9 +474,8 @@ class ApiExchange:
         """Send the response.
 
         Args:
-            index: log position that it reflects; by default that of the current state.
+            index: log position of the outcome; None if the response is not that of an outcome.
         """
-        self._leave()
         self._count(response.status, index)
         self._send(response, self._context.node.applied_index if index is None else index)
 
@@ -491,9 +488,15 @@ class ApiExchange:
         connection.respond(data, is_last=is_last)
 
     def _count(self, status: int, index: int | None = None) -> None:
+        """Count the request as ended, in its lane, the metrics and the logs."""
         plan, context = self._plan, self._context
+        if self._lane is not None:
+            context.admission.leave(self._lane)
+            self._lane = None
         seconds = context.clock() - self._started
         plan.service.done(status, seconds)
+        if seconds >= context.slow_s and index is not None and not self.waits:
+            plan.service.log_slow(seconds)
         if context.otel is not None:
             head, route = plan.head, plan.service.route.path
             parent = head.field(b"traceparent")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 
@@ -32,8 +34,8 @@ def stream_head(index: int, content_type: str = "text/event-stream; charset=utf-
     The end of the connection is the end of the stream, because some proxies support only HTTP/1.0.
     """
     # Without this header, some proxies buffer responses and delay events.
-    rest = f"X-Accel-Buffering: no\r\nDate: {date()}\r\nConnection: close\r\n\r\n"
-    return f"{_start(200, content_type)}{index}\r\n{rest}".encode()
+    rest = b"X-Accel-Buffering: no\r\nConnection: close\r\n\r\n"
+    return b"%b%d\r\n%b" % (_start(200, content_type, int(time.time())), index, rest)
 
 
 def server_timing(start: float, ends: Mapping[str, float]) -> tuple[str, str]:
@@ -74,41 +76,38 @@ def message(
     else:
         body = replies.encode(response.body, cbor)
         content_type = replies.CBOR if cbor else replies.JSON
-    start = _starts.get((status, content_type))
-    if start is None:
-        start = _starts[status, content_type] = _start(status, content_type)
-    lines = ""
+    lines = b""
     for name, value in response.fields:
-        lines += f"{name}: {value}\r\n"
+        lines += f"{name}: {value}\r\n".encode()
     if response.token is not None:
-        lines += f"{TOKEN_HEADER}: {response.token}\r\n"
+        lines += _TOKEN_LINE % response.token
     if response.location is not None:
-        lines += f"Location: {response.location}\r\n"
-    if status != _NO_CONTENT:
-        lines += f"Content-Length: {len(body)}\r\n"
-    end = "Connection: close\r\n\r\n" if is_last else "\r\n"
-    head = f"{start}{index}\r\n{lines}Date: {date()}\r\n{end}".encode()
-    return head if without_body else head + body
+        lines += f"Location: {response.location}\r\n".encode()
+    if is_last:
+        lines += b"Connection: close\r\n"
+    start = _start(status, content_type, int(time.time()))
+    if status == _NO_CONTENT:
+        return b"%b%d\r\n%b\r\n" % (start, index, lines)
+    sent = b"" if without_body else body
+    return b"%b%d\r\n%bContent-Length: %d\r\n\r\n%b" % (start, index, lines, len(body), sent)
 
 
-def _start(status: int, content_type: str | None) -> str:
-    """Return the part of the head that all responses with this status and type share."""
-    lines = [f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"]
-    lines += [f"{name}: {value}" for name, value in _common(content_type)]
-    return "\r\n".join((*lines, f"{INDEX_HEADER}: "))
-
-
-def _common(content_type: str | None) -> tuple[tuple[str, str], ...]:
-    return _COMMON if content_type is None else (("Content-Type", content_type), *_COMMON)
+@lru_cache(maxsize=64)
+def _start(status: int, content_type: str | None, now_s: int) -> bytes:
+    """Return the head up to the log position. It is the same for many responses of one second."""
+    lines = (
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}",
+        *(() if content_type is None else (f"Content-Type: {content_type}",)),
+        f"Server: {SERVER}",
+        # Responses change at any time, so proxies must not cache them.
+        "Cache-Control: no-store",
+        "X-Content-Type-Options: nosniff",
+        f"Date: {date(now_s)}",
+        f"{INDEX_HEADER}: ",
+    )
+    return "\r\n".join(lines).encode()
 
 
 # A plain number: an IntEnum compares ten times slower.
 _NO_CONTENT: Final = HTTPStatus.NO_CONTENT.value
-_COMMON: Final = (
-    ("Server", SERVER),
-    # Responses change at any time, so proxies must not cache them.
-    ("Cache-Control", "no-store"),
-    ("X-Content-Type-Options", "nosniff"),
-)
-# Cache of `_start`; there are only a few statuses and types.
-_starts: Final[dict[tuple[int, str | None], str]] = {}
+_TOKEN_LINE: Final = f"{TOKEN_HEADER}: %d\r\n".encode()

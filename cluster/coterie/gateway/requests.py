@@ -34,7 +34,7 @@ VALUES_MAX: Final = 100_000
 TOO_MANY_VALUES: Final = f"has more than {VALUES_MAX:,} values; send it in several parts"
 
 
-class ParsedRequest(msgspec.Struct, frozen=True):
+class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
     """A parsed request.
 
     Attributes:
@@ -338,17 +338,15 @@ def json_text(value: object, field: str) -> bytes:
         raise bad_request(field, "is not UTF-8") from None
 
 
-def idempotency_key(value: str | None) -> str | None:
-    """Return the Idempotency-Key if it is valid or None.
+def check_key(key: str) -> None:
+    """Check an Idempotency-Key.
 
     Raises:
         Problem: it is empty, too long, or has characters other than visible ASCII.
     """
-    if value is None or _KEY.fullmatch(value):
-        return value
-    raise bad_request(
-        "Idempotency-Key", f"expected 1..{KEY_LENGTH_MAX} visible ASCII characters without spaces"
-    )
+    if not _KEY.fullmatch(key):
+        expected = f"expected 1..{KEY_LENGTH_MAX} visible ASCII characters without spaces"
+        raise bad_request("Idempotency-Key", expected)
 
 
 class QueryReader:

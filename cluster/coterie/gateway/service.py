@@ -23,7 +23,7 @@ from coterie.gateway.admission import RequestLimits
 from coterie.gateway.passes import Passes
 from coterie.gateway.principals import Principals
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader, idempotency_key
+from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader, check_key
 from coterie.gateway.routes import PathReader, Read, ReadContext, Route, Write
 from coterie.gateway.watchers import Hub
 from coterie.node.api import NodeApi
@@ -112,22 +112,16 @@ class RouteHandler:
         """
         route = self.route
         assert isinstance(route, Write)
-        idempotency_key(key)
+        if key is not None:
+            check_key(key)
         command = route.command(request)
         fingerprint = None if key is None else fingerprint_of(route, command)
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
         return command, fingerprint
 
-    def settle(self, outcome: Outcome, cbor: bool, seconds: float) -> Response:
-        """Return the response for the outcome of a command.
-
-        Args:
-            seconds: time since it was submitted, without its own wait.
-        """
-        context = self._context
-        if seconds >= context.slow_s:
-            self._log(logging.WARNING, "slow request", "slow", ms=round(seconds * 1000))
+    def settle(self, outcome: Outcome, cbor: bool) -> Response:
+        """Return the response for the outcome of a command."""
         try:
             response = replies.from_outcome(outcome)
         except Problem as problem:
@@ -135,8 +129,12 @@ class RouteHandler:
             return rendering.of_problem(problem, cbor)
         assert isinstance(self.route, Write)
         if self.route.issue is not None:
-            response = self.route.issue(response, context.passes)
+            response = self.route.issue(response, self._context.passes)
         return response
+
+    def log_slow(self, seconds: float) -> None:
+        """Log that a command without a wait took this long."""
+        self._log(logging.WARNING, "slow request", "slow", ms=round(seconds * 1000))
 
     def stale_ms(self, request: ParsedRequest) -> int | None:
         """Return the age of the local state if a Read accepts it; None if it needs the newest.

@@ -25,7 +25,7 @@ ACCESS_CODES: Final = ("access_token_missing", "access_token_invalid", "forbidde
 CLUSTER_CODES: Final = ("no_leader", "timeout")
 
 
-class Response(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True, gc=False):
     """A successful response.
 
     Attributes:

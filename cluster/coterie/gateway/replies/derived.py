@@ -109,6 +109,7 @@ def struct_of(kind: Any, *others: type[Refusal]) -> Any:
         [(name, *field) for name, field in fields.items()],
         namespace={"__doc__": kind.__doc__, "__module__": kind.__module__},
         frozen=True,
+        gc=False,
         omit_defaults=is_object and config.omit_defaults,
     )
 
