@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, ClassVar
+from collections.abc import Iterable
+from typing import ClassVar
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -30,11 +30,11 @@ from coterie.api.access import (
     TokenSet,
     TokenView,
 )
-from coterie.api.base import Command, Outcome, QueueFull
+from coterie.api.base import Outcome, QueueFull
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.names import Listed
-from coterie.machine.primitive import Check, Handler, NeverHeld, Record, Table, Weighed
+from coterie.machine.primitive import Primitive, Record, Table, Weighed
 from coterie.machine.restoring import Restoring, must
 
 
@@ -87,7 +87,7 @@ class AccessTokens(Listed[TokenView]):
         return TokenView(token.id, token.principal, token.roles, token.expires_ms)
 
 
-class Access(NeverHeld):
+class Access(Primitive):
     """All roles, tokens and quotas.
 
     Attributes:
@@ -103,7 +103,7 @@ class Access(NeverHeld):
         self.quotas = core.quotas
         self.names = self.roles.names
         self.revision = 0
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             SetRole: self.set_role,
             DeleteRole: self.delete_role,
             SetToken: self.set_token,
@@ -111,9 +111,7 @@ class Access(NeverHeld):
             SetQuota: self.set_quota,
             DeleteQuota: self.delete_quota,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {}
-        self.checks: Mapping[type[Command], Check] = {}
-        self.tables: tuple[Table, ...] = (
+        self.tables = (
             Table("roles", _RoleRecord, self._dump_roles, self._load_roles),
             Table("access tokens", AccessToken, self._dump_tokens, self._load_tokens),
             Table("quotas", _QuotaRecord, self._dump_quotas, self._load_quotas),

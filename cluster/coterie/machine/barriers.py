@@ -9,9 +9,9 @@ Source: the double barrier of ZooKeeper's recipes, with rounds in place of names
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from sortedcontainers import SortedDict
 
@@ -30,13 +30,20 @@ from coterie.api.barriers import (
     EnterBarrier,
     LeaveBarrier,
 )
-from coterie.api.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Handler, Record, Table, Weighed, row_of
+from coterie.machine.primitive import (
+    Blocker,
+    Primitive,
+    Record,
+    Table,
+    Weighed,
+    row_of,
+)
 from coterie.machine.restoring import Restoring, must
 from coterie.machine.sessions import Owned, Session
 
@@ -115,7 +122,7 @@ class _EntryRecord(Record):
 _row_of_entry = row_of(_EntryRecord)
 
 
-class Barriers(Listed[BarrierView]):
+class Barriers(Primitive, Listed[BarrierView]):
     """All barriers that are in use."""
 
     kind = KIND
@@ -124,20 +131,15 @@ class Barriers(Listed[BarrierView]):
         self._core = core
         self._by_name: SortedDict[str, Barrier] = SortedDict()
         self.names = self._by_name
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             EnterBarrier: self.enter,
             LeaveBarrier: self.leave_round,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {}
-        self.checks: Mapping[type[Command], Check] = {}
-        self.tables: tuple[Table, ...] = (
+        self.tables = (
             Table("barriers", _BarrierRecord, self._dump_barriers, self._load_barriers),
             Table("barrier members", _MemberRecord, self._dump_members, self._load_members),
             Table("barrier queues", _EntryRecord, self._dump_entries, self._load_entries),
         )
-
-    def __len__(self) -> int:
-        return len(self._by_name)
 
     # Commands.
 
@@ -215,9 +217,8 @@ class Barriers(Listed[BarrierView]):
             self._core.events.append(Event("lost", KIND, name, session.id, token))
         self._core.unsettle(KIND, name)
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: BarrierQueueEntry) -> None:
         """Remove a request that no longer waits."""
-        assert isinstance(place, BarrierQueueEntry)
         barrier = self._by_name[place.name]
         del (barrier.leaving if place.is_leaving else barrier.entering)[place.session]
         self._core.unsettle(KIND, place.name)
@@ -234,13 +235,12 @@ class Barriers(Listed[BarrierView]):
         if not barrier.members and not barrier.entering:
             del self._by_name[name]
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: BarrierQueueEntry) -> int:
         """Return 1: nobody has to enter or leave first."""
         return 1
 
-    def too_late(self, place: QueueEntry) -> Outcome:
+    def too_late(self, place: BarrierQueueEntry) -> Outcome:
         """Return the outcome of a wait that timed out."""
-        assert isinstance(place, BarrierQueueEntry)
         barrier = self._by_name[place.name]
         if place.is_leaving:
             return BarrierLeft(place.name, barrier.inside)

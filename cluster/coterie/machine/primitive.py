@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from typing import Any, ClassVar, NamedTuple, Protocol, TypeAlias
+from typing import Any, ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -102,8 +102,11 @@ class Blocker(NamedTuple):
     note: str | None = None
 
 
-class Primitive(Protocol):
+class Primitive:
     """One kind of objects, such as locks.
+
+    The defaults are for objects that sessions neither hold nor wait for. The argument `place` is always
+    an entry that this primitive has created.
 
     Attributes:
         kind: name of the kind, as in ("lock", "orders").
@@ -117,33 +120,42 @@ class Primitive(Protocol):
     kind: str
     names: Sorted
     handlers: Mapping[type[Command], Handler]
-    timers: Mapping[int, Callable[[Any], None]]
+    timers: Mapping[int, Callable[[Any], None]] = {}
     tables: tuple[Table, ...]
-    checks: Mapping[type[Command], Check]
+    checks: Mapping[type[Command], Check] = {}
+
+    def __len__(self) -> int:
+        return len(self.names)
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
         """Release a grant of a session that is ending or has ended. The caller updates the session."""
+        raise NotImplementedError
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: Any) -> None:
         """Remove an entry from its queue without a grant.
 
         The session no longer lists it, and the caller resolves its waits.
         """
+        raise NotImplementedError
 
     def settle(self, name: str) -> None:
         """Grant an object to waiters, as requested by `Core.unsettle`."""
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: Any) -> int:
         """Return the position of an entry in its queue, from 1; 0 if the queue has no order."""
+        raise NotImplementedError
 
-    def too_late(self, place: QueueEntry) -> Outcome:
+    def too_late(self, place: Any) -> Outcome:
         """Return the outcome of a wait that timed out. The entry is still in its queue."""
+        raise NotImplementedError
 
     def places(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of all queues, in an order that depends only on the state."""
+        return iter(())
 
     def refusal(self, name: str, session: str) -> Outcome | None:
         """Return the refusal that a session would get for an object now; None if it would be granted."""
+        return None
 
     def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders that block a session, then the waiters ahead of it.
@@ -153,31 +165,4 @@ class Primitive(Protocol):
         Args:
             place: queue entry of the session; None if it does not wait.
         """
-
-
-class NeverHeld:
-    """Base of primitives whose objects sessions neither hold nor wait for."""
-
-    def free(self, session: Session, thing: Owned, token: int) -> None:
-        raise AssertionError(f"session {session.id} holds {thing}")
-
-    def leave(self, place: QueueEntry) -> None:
-        raise AssertionError(f"a request waits for {place.name}")
-
-    def settle(self, name: str) -> None:
-        """Do nothing: nothing is granted."""
-
-    def position(self, place: QueueEntry) -> int:
-        raise AssertionError(f"a request waits for {place.name}")
-
-    def too_late(self, place: QueueEntry) -> Outcome:
-        raise AssertionError(f"a request waits for {place.name}")
-
-    def places(self) -> Iterator[QueueEntry]:
-        return iter(())
-
-    def refusal(self, name: str, session: str) -> Outcome | None:
-        return None
-
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
         return iter(())

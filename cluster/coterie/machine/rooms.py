@@ -15,15 +15,15 @@ joins a room in which no one has waited for an interval. In both cases it admits
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, Refusal
+from coterie.api.base import Outcome, Refusal
 from coterie.api.rooms import (
     ACTIVE,
     EXPIRED,
@@ -44,7 +44,14 @@ from coterie.machine.deadlines import DISARMED, ROOM_SLIDES
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.names import Listed
-from coterie.machine.primitive import Check, Handler, NeverHeld, Record, Table, Weighed, thing_in
+from coterie.machine.primitive import (
+    Check,
+    Primitive,
+    Record,
+    Table,
+    Weighed,
+    thing_in,
+)
 from coterie.machine.restoring import Restoring, must
 
 KIND = "room"
@@ -198,7 +205,7 @@ class _RoomRecord(Record):
     check_every_ms: int
 
 
-class Rooms(NeverHeld, Listed[RoomView]):
+class Rooms(Primitive, Listed[RoomView]):
     """All rooms."""
 
     kind = KIND
@@ -207,22 +214,19 @@ class Rooms(NeverHeld, Listed[RoomView]):
         self._core = core
         self._by_name: dict[str, Room] = {}
         self.names = SortedList()
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             SetRoom: self.set,
             DeleteRoom: self.delete,
             JoinRoom: self.join,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {ROOM_SLIDES: self._slide}
+        self.timers = {ROOM_SLIDES: self._slide}
         thing = thing_in(KIND, "room")
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             SetRoom: Check(thing, self._refuse_set),
             DeleteRoom: Check(thing, self._refuse),
             JoinRoom: Check(thing, self._refuse),
         }
-        self.tables: tuple[Table, ...] = (Table("rooms", _RoomRecord, self._dump, self._load),)
-
-    def __len__(self) -> int:
-        return len(self._by_name)
+        self.tables = (Table("rooms", _RoomRecord, self._dump, self._load),)
 
     # Commands.
 

@@ -17,15 +17,15 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.semaphores import (
     AcquireSemaphore,
     DeleteSemaphore,
@@ -51,7 +51,7 @@ from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
     Check,
-    Handler,
+    Primitive,
     Record,
     Table,
     Weighed,
@@ -144,7 +144,7 @@ class _PlaceRecord(Record):
 _row_of_place = row_of(_PlaceRecord)
 
 
-class Semaphores(Listed[SemaphoreView]):
+class Semaphores(Primitive, Listed[SemaphoreView]):
     """All semaphores.
 
     Attributes:
@@ -160,28 +160,24 @@ class Semaphores(Listed[SemaphoreView]):
         self.names = SortedList()
         self.grants = 0
         self.waiters = 0
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             SetSemaphore: self.set,
             DeleteSemaphore: self.delete,
             AcquireSemaphore: self.acquire,
             ReleaseSemaphore: self.release,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {}
         thing = thing_in(KIND, "name")
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             SetSemaphore: Check(thing, self._would_refuse_to_set),
             DeleteSemaphore: Check(thing, self._would_refuse_to_delete),
             AcquireSemaphore: Check(thing, self._would_refuse_to_grant),
             ReleaseSemaphore: Check(thing, self._would_refuse_to_release),
         }
-        self.tables: tuple[Table, ...] = (
+        self.tables = (
             Table("semaphores", _SemaphoreRecord, self._dump_semaphores, self._load_semaphores),
             Table("semaphore grants", _GrantRecord, self._dump_grants, self._load_grants),
             Table("semaphore places", _PlaceRecord, self._dump_places, self._load_places),
         )
-
-    def __len__(self) -> int:
-        return len(self._by_name)
 
     # Commands.
 
@@ -273,10 +269,9 @@ class Semaphores(Listed[SemaphoreView]):
         more = (("units", self._take(name, token)),)
         self._core.events.append(Event("lost", KIND, name, session.id, token, more))
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: SemaphoreQueueEntry) -> None:
         """Remove an entry from its queue."""
         semaphore = self._by_name[place.name]
-        assert isinstance(place, SemaphoreQueueEntry)
         del semaphore.queue[semaphore.rank(place.priority, place.arrival)]
         self.waiters -= 1
         if semaphore.queue:
@@ -303,14 +298,12 @@ class Semaphores(Listed[SemaphoreView]):
                 granted = self._grant(semaphore, session, name, place.units, place.note)
                 core.grant(place, granted)
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: SemaphoreQueueEntry) -> int:
         """Return the position in the queue, from 1."""
-        assert isinstance(place, SemaphoreQueueEntry)
         return self._by_name[place.name].rank(place.priority, place.arrival) + 1
 
-    def too_late(self, place: QueueEntry) -> Outcome:
+    def too_late(self, place: SemaphoreQueueEntry) -> Outcome:
         """Return the refusal of a wait that timed out."""
-        assert isinstance(place, SemaphoreQueueEntry)
         semaphore = self._by_name[place.name]
         rank = semaphore.rank(place.priority, place.arrival)
         return self._full(semaphore, place.name, place.units, rank, len(semaphore.queue) - 1)

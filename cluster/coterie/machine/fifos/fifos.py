@@ -15,14 +15,13 @@ Source: katexochen/sync (FIFO as a service), whose done timeout was often not st
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any
 
 from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.base import Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.fifos import (
     ACCEPTED,
     NOTIFIED,
@@ -67,12 +66,11 @@ from coterie.machine.fifos.records import (
 from coterie.machine.fifos.turns import KIND, Fifo, FifoQueueEntry, FifoTicket, TicketTimer
 from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Handler, Table, thing_in
+from coterie.machine.primitive import Blocker, Check, Primitive, Table, thing_in
 from coterie.machine.restoring import Restoring, must
-from coterie.machine.sessions import Owned, Session
 
 
-class Fifos(Listed[FifoSummary]):
+class Fifos(Primitive, Listed[FifoSummary]):
     """All FIFO queues."""
 
     kind = KIND
@@ -82,7 +80,7 @@ class Fifos(Listed[FifoSummary]):
         self._by_name: dict[str, Fifo] = {}
         self.names = SortedList()
         self._tickets: dict[str, FifoTicket] = {}
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             CreateFifo: self.create,
             DeleteFifo: self.delete,
             JoinFifo: self.join,
@@ -91,13 +89,13 @@ class Fifos(Listed[FifoSummary]):
             LeaveFifo: self.give_up,
             ReturnTurn: self.return_turn,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {
+        self.timers = {
             FIFO_ACCEPT: self._not_accepted,
             FIFO_DONE: self._not_done,
             FIFO_UNUSED: self._unused,
         }
         thing = thing_in(KIND, "fifo")
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             CreateFifo: Check(thing, self._refuse_create),
             DeleteFifo: Check(thing, self._refuse_delete),
             # The id of a ticket is random, so it cannot exist in another queue.
@@ -105,13 +103,10 @@ class Fifos(Listed[FifoSummary]):
             FinishTurn: Check(thing, self._refuse_finish),
             LeaveFifo: Check(thing, self._refuse_leave),
         }
-        self.tables: tuple[Table, ...] = (
+        self.tables = (
             Table("fifos", FifoRecord, lambda: dump_fifos(self), self._load_fifos),
             Table("fifo tickets", TicketRecord, lambda: dump_tickets(self), self._load_tickets),
         )
-
-    def __len__(self) -> int:
-        return len(self._by_name)
 
     @property
     def tickets(self) -> int:
@@ -235,13 +230,8 @@ class Fifos(Listed[FifoSummary]):
 
     # The interface of all primitives.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Raise an error: sessions do not own tickets."""
-        raise AssertionError(f"session {session.id} holds {thing}")
-
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: FifoQueueEntry) -> None:
         """Forget the last request that waited for a ticket; the ticket stays in the queue."""
-        assert isinstance(place, FifoQueueEntry)
         fifo = place.ticket.fifo
         fifo.unstand(place.ticket)
         self._use(fifo)
@@ -262,14 +252,12 @@ class Fifos(Listed[FifoSummary]):
             receivers = sum(len(parked.requests) for parked in place.parked.values())
             self._core.grant(place, self._accept(ticket, receivers))
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: FifoQueueEntry) -> int:
         """Return the position of the ticket, from 1."""
-        assert isinstance(place, FifoQueueEntry)
         return place.ticket.fifo.position(place.ticket)
 
-    def too_late(self, place: QueueEntry) -> NotYourTurn:
+    def too_late(self, place: FifoQueueEntry) -> NotYourTurn:
         """Return the refusal of a wait that timed out; the ticket keeps its position."""
-        assert isinstance(place, FifoQueueEntry)
         return self._not_yet(place.ticket)
 
     def places(self) -> Iterator[QueueEntry]:

@@ -18,10 +18,10 @@ Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.base import Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.failures import SESSION_EXPIRED, Failure
 from coterie.api.jobs import (
     STATES,
@@ -65,13 +65,13 @@ from coterie.machine.jobs.store import JobStore
 from coterie.machine.jobs.tubes import BURIED, KIND, READY, Hold, Job, Tube, TubeQueueEntry
 from coterie.machine.jobs.views import JobViews
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Handler, Table
+from coterie.machine.primitive import Blocker, Check, Primitive
 from coterie.machine.sessions import Owned, Session
 
 _NOTHING = Reserved(())
 
 
-class Jobs:
+class Jobs(Primitive):
     """All jobs and tubes.
 
     Attributes:
@@ -86,7 +86,7 @@ class Jobs:
         self.store = JobStore(core)
         self.views = JobViews(self.store)
         self.names = self.views.names
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             PutJob: self.put,
             ReserveJobs: self.reserve,
             ReserveJob: self.reserve_one,
@@ -104,7 +104,7 @@ class Jobs:
             PurgeTube: self.purge,
         }
         self.timers = self.store.timers
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             PutJob: Check(_put_thing, self._would_refuse_to_put),
             DeleteJob: Check(_job_thing, self._would_refuse_to_delete),
             ReleaseJob: Check(_job_thing, self._not_held_now),
@@ -112,7 +112,7 @@ class Jobs:
             TouchJob: Check(_job_thing, self._not_held_now),
             CancelJob: Check(_job_thing, self._too_late_to_cancel),
         }
-        self.tables: tuple[Table, ...] = job_records.tables(self.store)
+        self.tables = job_records.tables(self.store)
 
     def __len__(self) -> int:
         return len(self.store.jobs)
@@ -344,9 +344,8 @@ class Jobs:
         if not session.has_expired or not self.store.give_up(job):
             self.store.make_ready(job)
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: TubeQueueEntry) -> None:
         """Remove a waiting worker from all its queues."""
-        assert isinstance(place, TubeQueueEntry)
         self.store.leave(place)
 
     def settle(self, name: str) -> None:
@@ -364,15 +363,13 @@ class Jobs:
             self.store.leave(place)
             core.grant(place, Reserved(taken))
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: TubeQueueEntry) -> int:
         """Return the position in the queue of the first tube, from 1."""
-        assert isinstance(place, TubeQueueEntry)
         tube: Tube = self.store.tubes[place.name]
         return tube.rank(place) + 1
 
-    def too_late(self, place: QueueEntry) -> Reserved:
+    def too_late(self, place: TubeQueueEntry) -> Reserved:
         """Return the outcome of a wait that timed out: no jobs."""
-        assert isinstance(place, TubeQueueEntry)
         return _NOTHING
 
     def places(self) -> Iterator[QueueEntry]:

@@ -15,12 +15,12 @@ Source: Gray & Cheriton (leases); Chubby (sequencers); Courtois et al. (readers 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, QueueFull, Refusal
+from coterie.api.base import Outcome, QueueFull, Refusal
 from coterie.api.locks import (
     AcquireLock,
     LockGranted,
@@ -41,6 +41,7 @@ from coterie.machine.locks.queries import LockQueries
 from coterie.machine.locks.records import (
     KIND,
     Lock,
+    LockEntry,
     LockGrant,
     LockQueueEntry,
     LockTable,
@@ -56,7 +57,7 @@ from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
     Check,
-    Handler,
+    Primitive,
     Record,
     Table,
     Weighed,
@@ -93,7 +94,7 @@ class _PlaceRecord(Record):
 _row_of_place = row_of(_PlaceRecord)
 
 
-class Locks(Listed[LockView]):
+class Locks(Primitive, Listed[LockView]):
     """All locks with holders or waiters. Free locks are not stored."""
 
     kind = KIND
@@ -105,25 +106,21 @@ class Locks(Listed[LockView]):
         self.names = self._table.names
         self.queries = LockQueries(core, self._table)
         self._several = MultiLocks(core, self._table)
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             AcquireLock: self.acquire,
             ReleaseLock: self.release,
             **self._several.handlers,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {}
         thing = thing_in(KIND, "name")
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             AcquireLock: Check(thing, self._would_refuse_to_grant),
             ReleaseLock: Check(thing, self._would_refuse_to_release),
         }
-        self.tables: tuple[Table, ...] = (
+        self.tables = (
             Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
             self._several.snapshot_table,
             Table("lock places", _PlaceRecord, self._dump_places, self._load_places),
         )
-
-    def __len__(self) -> int:
-        return len(self._by_name)
 
     @property
     def waiters(self) -> int:
@@ -197,12 +194,11 @@ class Locks(Listed[LockView]):
         self._table.take(name, token, session, "expired" if session.has_expired else "closed")
         self._core.events.append(Event("lost", KIND, name, session.id, token))
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: LockEntry) -> None:
         """Remove an entry from its queue, or from all its queues."""
         if isinstance(place, MultiLockWait):
             self._several.leave(place)
             return
-        assert isinstance(place, LockQueueEntry)
         self._table.remove(self._by_name[place.name], place)
         self._core.unsettle(KIND, place.name)
 
@@ -228,18 +224,16 @@ class Locks(Listed[LockView]):
         if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
             table.forget(name)
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: LockEntry) -> int:
         """Return the position in the queue, from 1; for several queues, the last one."""
         if isinstance(place, MultiLockWait):
             return self._several.position(place)
-        assert isinstance(place, LockQueueEntry)
         return rank_of(self._by_name[place.name], place.priority, place.arrival) + 1
 
-    def too_late(self, place: QueueEntry) -> LockHeld | LocksHeld:
+    def too_late(self, place: LockEntry) -> LockHeld | LocksHeld:
         """Return the refusal of a wait that timed out."""
         if isinstance(place, MultiLockWait):
             return self._several.too_late(place)
-        assert isinstance(place, LockQueueEntry)
         lock = self._by_name[place.name]
         rank = rank_of(lock, place.priority, place.arrival)
         return self._table.refusal(lock, place.name, place.session, rank)
@@ -462,7 +456,7 @@ class Locks(Listed[LockView]):
         self._several.verify()
 
 
-def _is_shared(place: LockQueueEntry | MultiLockWait, name: str) -> bool:
+def _is_shared(place: LockEntry, name: str) -> bool:
     if isinstance(place, LockQueueEntry):
         return place.shared
     return next(shared for own, shared, _ in place.lines if own == name)

@@ -14,13 +14,12 @@ Source: go-session-lock (its `get_work`); Gray & Cheriton (leases).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
 
 from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.failures import SESSION_EXPIRED, Failure
 from coterie.api.tasks import (
     BLOCKED,
@@ -66,7 +65,7 @@ from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.names import page
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Handler, Table, thing_in
+from coterie.machine.primitive import Blocker, Check, Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tasks.pools import KIND, Pool, Run, Task, Worker, WorkerQueueEntry
 from coterie.machine.tasks.records import tables
@@ -76,7 +75,7 @@ from coterie.machine.tasks.stopping import Stop, token_of
 from coterie.machine.tasks.views import summary_of, view_of_pool, view_of_task
 
 
-class Tasks:
+class Tasks(Primitive):
     """All pools.
 
     Attributes:
@@ -96,7 +95,7 @@ class Tasks:
         self.workers = 0
         self.runs = Runs(core)
         self.slots = Slots(core, self.runs)
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             PutTasks: self.put,
             RemoveTask: self.remove,
             RemovePool: self.remove_pool,
@@ -108,21 +107,17 @@ class Tasks:
             RunTask: self.run_now,
             SetSlot: self.set_slot,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {
+        self.timers = {
             TASK_SLOT: self.slots.due,
             TASK_RETRY: self.runs.due,
         }
         thing = thing_in(KIND, "pool")
-        self.checks: Mapping[type[Command], Check] = {
+        self.checks = {
             PutTasks: Check(thing, self._would_refuse_to_put),
             FinishTasks: Check(thing, self._would_refuse_each),
             ReleaseTasks: Check(thing, self._would_refuse_each),
         }
-        self.tables: tuple[Table, ...] = tables(self, core)
-
-    def __len__(self) -> int:
-        """Return the number of pools."""
-        return len(self.pools)
+        self.tables = tables(self, core)
 
     def __iter__(self) -> Iterator[Pool]:
         """Yield the pools by name."""
@@ -374,9 +369,8 @@ class Tasks:
         else:
             self._leave(pool, pool.workers[session.id])
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
-        assert isinstance(place, WorkerQueueEntry)
         self.pools[place.name].exit(place)
 
     def settle(self, name: str) -> None:
@@ -399,14 +393,12 @@ class Tasks:
             room = limits.OWNED_PER_SESSION_MAX - session.things + 1
             core.grant(place, self._give(pool, worker, session, room, ()))
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: WorkerQueueEntry) -> int:
         """Return the position in the queue, from 1."""
-        assert isinstance(place, WorkerQueueEntry)
         return self.pools[place.name].rank(place) + 1
 
-    def too_late(self, place: QueueEntry) -> Worked:
+    def too_late(self, place: WorkerQueueEntry) -> Worked:
         """Return the outcome of a wait that timed out: no tasks."""
-        assert isinstance(place, WorkerQueueEntry)
         pool = self.pools[place.name]
         share = pool.share_of(pool.workers[place.session])
         return Worked(place.name, place.session, share, (), ())

@@ -9,7 +9,7 @@ from coterie.api.base import Outcome
 from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRevoked
 from coterie.machine.core import Core
 from coterie.machine.events import Event
-from coterie.machine.primitive import thing_in
+from coterie.machine.primitive import Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tickets.resources import (
     CLAIMED,
@@ -22,7 +22,7 @@ from coterie.machine.tickets.resources import (
 )
 
 
-class TicketStore:
+class TicketStore(Primitive):
     """All tickets, by resource."""
 
     def __init__(self, core: Core) -> None:

@@ -8,11 +8,8 @@ Source: ticketd (turbosquid).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
-
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, Refusal
+from coterie.api.base import Outcome, Refusal
 from coterie.api.tickets import (
     LockResource,
     NoTicketFree,
@@ -26,7 +23,7 @@ from coterie.api.tickets import (
 from coterie.machine.core import Core
 from coterie.machine.deadlines import RESOURCE_SWEPT
 from coterie.machine.entry import RequestId
-from coterie.machine.primitive import Check, Handler
+from coterie.machine.primitive import Check
 from coterie.machine.sessions import Session, next_sweep
 from coterie.machine.tickets.resources import ISSUED, Resource, Ticket, by_order, remove
 from coterie.machine.tickets.store import TicketStore, owned, thing
@@ -37,12 +34,12 @@ class TicketdStore(TicketStore):
 
     def __init__(self, core: Core) -> None:
         super().__init__(core)
-        self.handlers: Mapping[type[Command], Handler] = {
+        self.handlers = {
             LockResource: self.lock,
             UnlockResource: self.unlock,
         }
-        self.timers: Mapping[int, Callable[[Any], None]] = {RESOURCE_SWEPT: self._swept}
-        self.checks: Mapping[type[Command], Check] = {
+        self.timers = {RESOURCE_SWEPT: self._swept}
+        self.checks = {
             LockResource: Check(thing, self._refuse_lock),
             UnlockResource: Check(thing, self._refuse_unlock),
         }

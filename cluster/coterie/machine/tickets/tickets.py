@@ -39,7 +39,7 @@ from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Table
+from coterie.machine.primitive import Blocker, Check
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tickets.records import tables
 from coterie.machine.tickets.resources import (
@@ -85,11 +85,7 @@ class Tickets(TicketdStore, Listed[ResourceView]):
             ClaimTicket: Check(thing, self._refuse_claim),
             ReleaseTicket: Check(thing, self._refuse_release),
         }
-        self.tables: tuple[Table, ...] = tables(self.resources, core.deadlines)
-
-    def __len__(self) -> int:
-        """Return the number of resources."""
-        return len(self.resources)
+        self.tables = tables(self.resources, core.deadlines)
 
     # Commands.
 
@@ -216,9 +212,8 @@ class Tickets(TicketdStore, Listed[ResourceView]):
         self._freed(name, resource, held)
         self._emit("lost", name, held, session.id, token)
 
-    def leave(self, place: QueueEntry) -> None:
+    def leave(self, place: ClaimQueueEntry) -> None:
         """Remove a claim from the queue. It did not block others."""
-        assert isinstance(place, ClaimQueueEntry)
         resource = self.resources[place.name]
         self.resources.exit(resource, place)
         self.resources.forget_if_empty(place.name, resource)
@@ -242,14 +237,12 @@ class Tickets(TicketdStore, Listed[ResourceView]):
             self.resources.exit(resource, place)
             core.grant(place, self._grant(resource, session, name, ticket))
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, place: ClaimQueueEntry) -> int:
         """Return the position among the claims for the same ticket, from 1."""
-        assert isinstance(place, ClaimQueueEntry)
         return self.resources[place.name].ahead(place.ticket, place.arrival) + 1
 
-    def too_late(self, place: QueueEntry) -> Outcome:
+    def too_late(self, place: ClaimQueueEntry) -> Outcome:
         """Return the refusal of a claim that timed out."""
-        assert isinstance(place, ClaimQueueEntry)
         resource = self.resources[place.name]
         return self._none_free(resource, place.session, place.name, place.ticket, place)
 
