@@ -12,7 +12,6 @@ from collections.abc import Mapping
 
 from coterie.api.base import Command, Outcome
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
-from coterie.api.jobs import PutJob
 from coterie.api.primitives import COLLECTIONS
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
@@ -92,8 +91,8 @@ class Batches:
         new: dict[str, dict[str, int]] = {}
         planned: dict[str, int] = {}
         for at, single in enumerate(command.commands):
-            if isinstance(single, PutJob):
-                refusal = core.quotas.refusal_to_store(single.tube, len(single.body), planned)
+            if (stores := self._checks[type(single)].stores) is not None:
+                refusal = core.quotas.refusal_to_store(*stores(single), planned)
                 if refusal is not None:
                     return BatchRefused(at, refusal)
             if single.texts:

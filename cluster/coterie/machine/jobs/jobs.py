@@ -105,7 +105,7 @@ class Jobs(Primitive):
         }
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(_put_thing, self._would_refuse_to_put),
+            PutJob: Check(_put_thing, self._would_refuse_to_put, _stores),
             DeleteJob: Check(_job_thing, self._would_refuse_to_delete),
             ReleaseJob: Check(_job_thing, self._not_held_now),
             BuryJob: Check(_job_thing, self._not_held_now),
@@ -447,7 +447,7 @@ class Jobs(Primitive):
             return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
         quotas = self._core.quotas
         if quotas.names and not self._core.is_in_atomic_batch:
-            return quotas.refusal_to_store(command.tube, len(command.body), {})
+            return quotas.refusal_to_store(*_stores(command), {})
         return None
 
     def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:
@@ -481,6 +481,10 @@ class Jobs(Primitive):
 def _put_thing(command: PutJob) -> tuple[str, ...]:
     """Return the object that a put changes: its key. Without a key, nothing can conflict."""
     return () if command.key is None else (KIND, command.tube, "key", command.key)
+
+
+def _stores(command: PutJob) -> tuple[str, int]:
+    return command.tube, len(command.body)
 
 
 def _job_thing(
