@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable
-
 from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.gateway import paging
 
 
-def lister(weights: dict[str, int]) -> Callable[[str | None, int], list[str]]:
-    """Return a function that lists rows like the state machine."""
-    names = sorted(weights)
-
-    def fetch(after: str | None, limit: int) -> list[str]:
-        start = 0 if after is None else bisect_right(names, after)
-        return names[start : start + limit]
-
-    return fetch
+def page(weights: dict[str, int], after: str | None, limit: int) -> tuple[list[str], str | None]:
+    """Return a page of rows that are their own keys."""
+    rows = ((name, name) for name in sorted(weights) if after is None or name > after)
+    return paging.page(rows, limit, weights.__getitem__)
 
 
 @given(
@@ -31,13 +23,7 @@ def test_all_pages_are_the_whole_list(weights: dict[str, int], limit: int) -> No
     seen: list[str] = []
     after: str | None = None
     while True:
-        rows, following = paging.page(
-            lister(weights),
-            after=after,
-            limit=limit,
-            key=lambda row: row,
-            weight=lambda row: weights[row],
-        )
+        rows, following = page(weights, after, limit)
         assert len(rows) <= limit
         assert len(rows) <= 1 or sum(weights[row] for row in rows) <= paging.WEIGHT_MAX
         seen += rows
@@ -50,8 +36,4 @@ def test_all_pages_are_the_whole_list(weights: dict[str, int], limit: int) -> No
 
 def test_a_large_row_has_its_own_page() -> None:
     """Even if it is larger than the limit."""
-    weights = {"a": 10**9, "b": 1}
-    rows, following = paging.page(
-        lister(weights), after=None, limit=10, key=str, weight=lambda row: weights[row]
-    )
-    assert (rows, following) == (["a"], "a")
+    assert page({"a": 10**9, "b": 1}, None, 10) == (["a"], "a")

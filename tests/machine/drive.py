@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
+from typing import Any
 
 from coterie.api.base import Command, Outcome
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId
 from coterie.machine.machine import Machine
+from coterie.machine.names import with_prefix
 
 
 class Drive:
@@ -94,3 +97,11 @@ class Drive:
     def resolved(self, *, node: str = "n1", seq: int) -> Outcome | None:
         """Return the stored outcome of a request."""
         return self.machine.answer(RequestId(node, 1, seq))
+
+
+def listed(
+    objects: Any, now_ms: int, *, prefix: str = "", after: str | None = None, limit: int = 100
+) -> list[Any]:
+    """Return the views of the objects of a primitive, by name."""
+    names = islice(with_prefix(objects.names, prefix, after), limit)
+    return [objects.view(name, now_ms) for name in names]

@@ -24,7 +24,7 @@ from coterie.machine.explain import explain
 from coterie.machine.machine import Machine
 from coterie.wire import snapshot
 from tests.machine.barrier_model import BarrierModel
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 from tests.machine.naive import Stroll, records_of, step
 from tests.walks import scaled
 
@@ -173,7 +173,7 @@ def test_shows_members_and_waiters() -> None:
         members=[BarrierMember(a, 10, 20, False), BarrierMember(b, 11, 20, True)],
         waiters=[BarrierWaiter(c, 10, 490)],
     )
-    assert [view.name for view in drive.machine.barriers.list(30)] == [GATE]
+    assert [view.name for view in listed(drive.machine.barriers, 30)] == [GATE]
 
 
 class BarrierStroll(Stroll):

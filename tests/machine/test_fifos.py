@@ -41,7 +41,7 @@ from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.fifos.holds import Holds
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 
 WAIT, ACCEPT, DONE, UNUSED = 1000, 60, 200, 5000
 
@@ -490,10 +490,10 @@ class TestReading:
         drive = Drive()
         drive.ask(*(create(name) for name in ("b/2", "a", "b/1", "c")))
         fifos = drive.machine.fifos
-        assert [info.fifo for info in fifos.list(0)] == ["a", "b/1", "b/2", "c"]
-        assert [info.fifo for info in fifos.list(0, prefix="b/", limit=1)] == ["b/1"]
-        assert [info.fifo for info in fifos.list(0, prefix="b/", after="b/1")] == ["b/2"]
-        assert fifos.list(0, prefix="z") == []
+        assert [info.fifo for info in listed(fifos, 0)] == ["a", "b/1", "b/2", "c"]
+        assert [info.fifo for info in listed(fifos, 0, prefix="b/", limit=1)] == ["b/1"]
+        assert [info.fifo for info in listed(fifos, 0, prefix="b/", after="b/1")] == ["b/2"]
+        assert listed(fifos, 0, prefix="z") == []
 
     def test_explains_which_tickets_are_ahead(self) -> None:
         """The one that has its turn, then the others."""
@@ -577,7 +577,7 @@ class TestSnapshot:
         loaded = Machine.load(plain(drive.machine.dump()))
         assert plain(loaded.dump()) == plain(drive.machine.dump())
         assert loaded.counts() == drive.machine.counts()
-        assert loaded.fifos.list(40) == drive.machine.fifos.list(40)
+        assert listed(loaded.fifos, 40) == listed(drive.machine.fifos, 40)
         assert loaded.fifos.turns("q", 40) == drive.machine.fifos.turns("q", 40)
         other = Drive(loaded)
         other.seqs = dict(drive.seqs)

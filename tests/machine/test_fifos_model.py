@@ -24,6 +24,7 @@ from coterie.api.fifos import (
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
+from tests.machine.drive import listed
 from tests.machine.fifo_model import FifoModel
 from tests.walks import scaled
 
@@ -127,9 +128,9 @@ def applied(
 def same_views(machine: Machine, model: FifoModel) -> None:
     """Compare everything that can be read with the model."""
     fifos, now_ms = machine.fifos, machine.now_ms
-    assert [info.fifo for info in fifos.list(now_ms)] == sorted(f.name for f in model.fifos)
+    assert [info.fifo for info in listed(fifos, now_ms)] == sorted(f.name for f in model.fifos)
     assert machine.counts().fifo_tickets == len(model.tickets)
-    for info in fifos.list(now_ms):
+    for info in listed(fifos, now_ms):
         line = model.line(info.fifo)
         assert info.length == len(line)
         assert info.hold_times == model.holds(info.fifo)
@@ -210,7 +211,7 @@ def test_the_invariants_of_a_fifo(number: int, seed: int) -> None:
                     assert outcome.token > max(tokens, default=0)
                 mine = (outcome.fifo, outcome.ticket)
                 assert tokens.setdefault(outcome.token, mine) == mine
-        for info in machine.fifos.list(machine.now_ms):
+        for info in listed(machine.fifos, machine.now_ms):
             found = machine.fifos.turns(info.fifo, machine.now_ms)
             turns = [*found.values()]
             assert [turn.state == "waiting" for turn in turns] == [

@@ -63,7 +63,7 @@ from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 
 MAIL = ("mail",)
 FAILURE = Failure("ValueError", "no such address")
@@ -204,7 +204,7 @@ class TestWaiting:
         drive = Drive()
         drive.one(ReserveJobs(MAIL, wait_ms=100), now_ms=0)
         assert drive.at(100) == [Reserved(())]
-        assert drive.machine.jobs.views.list(100) == []
+        assert listed(drive.machine.jobs.views, 100) == []
 
     def test_a_disconnected_client_gets_no_job(self) -> None:
         drive = Drive()
@@ -732,11 +732,11 @@ class TestPause:
         """Until it ends."""
         drive = Drive()
         drive.one(PauseTube("mail", 100), now_ms=0)
-        assert [info.tube for info in drive.machine.jobs.views.list(0)] == ["mail"]
+        assert [info.tube for info in listed(drive.machine.jobs.views, 0)] == ["mail"]
         drive.at(100)
-        assert drive.machine.jobs.views.list(100) == []
+        assert listed(drive.machine.jobs.views, 100) == []
         assert drive.one(PauseTube("none", 0)) == TubePaused("none", 0)
-        assert drive.machine.jobs.views.list(100) == []
+        assert listed(drive.machine.jobs.views, 100) == []
 
 
 class TestLimits:
@@ -937,14 +937,14 @@ def test_a_loaded_machine_has_the_same_jobs() -> None:
     assert loaded.counts() == drive.machine.counts()
     assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms()
     for views in (loaded.jobs.views, drive.machine.jobs.views):
-        assert [info.tube for info in views.list(20)] == [
+        assert [info.tube for info in listed(views, 20)] == [
             "dead",
             "idle",
             "mail",
             "pics",
             "zero",
         ]
-    assert loaded.jobs.views.list(20) == drive.machine.jobs.views.list(20)
+    assert listed(loaded.jobs.views, 20) == listed(drive.machine.jobs.views, 20)
     for now_ms in (510, 700, 20_000, 90_000):
         answers = [one.apply(one.index + 1, LogEntry(now_ms, 0)) for one in (loaded, drive.machine)]
         assert answers[0] == answers[1]

@@ -43,6 +43,7 @@ from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOp
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
+from tests.machine.drive import listed
 from tests.machine.job_model import JobModel
 from tests.machine.naive import as_modelled
 from tests.walks import scaled
@@ -233,7 +234,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     """Every picture is the one that the model draws."""
     views, now_ms = machine.jobs.views, model.time_ms
     names = sorted(model.tubes)
-    assert views.list(now_ms) == [model.tube_info(name) for name in names]
+    assert listed(views, now_ms) == [model.tube_info(name) for name in names]
     seen = 0
     for name in names:
         for state in STATES:
@@ -356,13 +357,13 @@ class Laws:
         # Total queue: what was put and neither deleted nor cancelled is there, in one line only.
         found = [
             info.job
-            for tube in machine.jobs.views.list(now_ms)
+            for tube in listed(machine.jobs.views, now_ms)
             for state in STATES
             for info in machine.jobs.views.jobs(tube.tube, state, now_ms, limit=1000)
         ]
         assert len(found) == len(self.live) - purged
         self.live = {job: self.live[job] for job in sorted(found)}
-        for tube in machine.jobs.views.list(now_ms):
+        for tube in listed(machine.jobs.views, now_ms):
             is_idle = tube.waiting and tube.ready and not tube.paused_for_ms
             assert not is_idle, "somebody waits for a job that is there"
 

@@ -27,7 +27,7 @@ from coterie.api.locks import (
     ReleaseLock,
 )
 from coterie.api.sessions import SessionHold
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 
 
 def exclusive(session: str, wait_ms: int = 0, priority: int = 0) -> AcquireLock:
@@ -384,16 +384,16 @@ class TestReading:
         names = ("b/2", "a/1", "b/10", "b/1", "c")
         drive.ask(*(AcquireLock(session, name) for name in names))
         locks = drive.machine.locks
-        assert [view.name for view in locks.list(0)] == ["a/1", "b/1", "b/10", "b/2", "c"]
-        assert [view.name for view in locks.list(0, prefix="b/")] == ["b/1", "b/10", "b/2"]
-        page = locks.list(0, prefix="b/", limit=1)
+        assert [view.name for view in listed(locks, 0)] == ["a/1", "b/1", "b/10", "b/2", "c"]
+        assert [view.name for view in listed(locks, 0, prefix="b/")] == ["b/1", "b/10", "b/2"]
+        page = listed(locks, 0, prefix="b/", limit=1)
         assert [view.name for view in page] == ["b/1"]
         drive.ask(ReleaseLock(session, "b/1", 5))
-        page = locks.list(0, prefix="b/", after="b/1")
+        page = listed(locks, 0, prefix="b/", after="b/1")
         assert [view.name for view in page] == ["b/10", "b/2"]
-        assert locks.list(0, prefix="b/", after="a") == page
-        assert locks.list(0, prefix="b/", after="c") == []
-        assert locks.list(0, prefix="zz") == []
+        assert listed(locks, 0, prefix="b/", after="a") == page
+        assert listed(locks, 0, prefix="b/", after="c") == []
+        assert listed(locks, 0, prefix="zz") == []
 
     def test_shows_holders_and_waiters_in_order(self) -> None:
         """The view has times, tokens and positions."""

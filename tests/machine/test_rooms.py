@@ -22,7 +22,7 @@ from coterie.api.rooms import (
     SetRoom,
 )
 from coterie.machine.machine import Machine
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 from tests.machine.test_snapshot import plain
 
 EVERY = 20_000
@@ -299,9 +299,9 @@ class TestReading:
         drive = Drive()
         drive.ask(*(SetRoom(name, 1, 1, 1) for name in ("b/2", "a", "b/1", "c")))
         rooms = drive.machine.rooms
-        assert [info.room for info in rooms.list(0)] == ["a", "b/1", "b/2", "c"]
-        assert [info.room for info in rooms.list(0, prefix="b/", limit=1)] == ["b/1"]
-        assert [info.room for info in rooms.list(0, prefix="b/", after="b/1")] == ["b/2"]
+        assert [info.room for info in listed(rooms, 0)] == ["a", "b/1", "b/2", "c"]
+        assert [info.room for info in listed(rooms, 0, prefix="b/", limit=1)] == ["b/1"]
+        assert [info.room for info in listed(rooms, 0, prefix="b/", after="b/1")] == ["b/2"]
 
     def test_sessions_do_not_hold_places(self) -> None:
         """The interface for sessions and waits does nothing, or raises an error."""
@@ -355,7 +355,7 @@ class TestSnapshot:
         drive = busy()
         loaded = Machine.load(plain(drive.machine.dump()))
         assert plain(loaded.dump()) == plain(drive.machine.dump())
-        assert loaded.rooms.list(EVERY) == drive.machine.rooms.list(EVERY)
+        assert listed(loaded.rooms, EVERY) == listed(drive.machine.rooms, EVERY)
         assert loaded.counts() == drive.machine.counts()
         other = Drive(loaded)
         other.seqs = dict(drive.seqs)

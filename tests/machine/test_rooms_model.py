@@ -24,6 +24,7 @@ from coterie.api.rooms import (
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
+from tests.machine.drive import listed
 from tests.walks import scaled
 
 WALKS = range(scaled(20))
@@ -249,7 +250,7 @@ def test_the_invariants_of_a_room(number: int, seed: int) -> None:
     order = ("waiting", "active", "expired")
     seen: dict[tuple[str, int, int], int] = {}
     for index in range(1, ENTRIES + 1):
-        intervals = {info.room_token: info.window_interval_ms for info in machine.rooms.list(0)}
+        intervals = {info.room_token: info.window_interval_ms for info in listed(machine.rooms, 0)}
         asked = walk.entry(machine.next_deadline_ms())
         answers = applied(machine, index, walk.now_ms, asked)
         for event in machine.core.events:
@@ -269,7 +270,7 @@ def test_the_invariants_of_a_room(number: int, seed: int) -> None:
                 place = (outcome.room, outcome.room_token)
                 assert outcome.position == given.get(place, 0) + 1
                 given[place] = outcome.position
-        for info in machine.rooms.list(machine.now_ms):
+        for info in listed(machine.rooms, machine.now_ms):
             assert info.active + info.waiting + info.expired == info.joined
             assert (info.next_slide_in_ms is not None) == (info.waiting > 0)
             for position in range(1, info.joined + 1):

@@ -36,7 +36,7 @@ from coterie.api.sessions import CloseSession, SessionClosed
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
 from coterie.wire import snapshot
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 from tests.machine.semaphore_model import view_of
 from tests.machine.test_snapshot import plain
 
@@ -306,7 +306,7 @@ class TestPictures:
         semaphores = drive.machine.semaphores
 
         def names(**query: Any) -> list[str]:
-            return [info.name for info in semaphores.list(0, **query)]
+            return [info.name for info in listed(semaphores, 0, **query)]
 
         assert names() == ["a/1", "a/2", "a/3", "b"]
         assert names(prefix="a/", limit=2) == ["a/1", "a/2"]
@@ -353,7 +353,7 @@ class TestSnapshots:
         loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
         assert plain(loaded.dump()) == plain(machine.dump())
         assert loaded.counts() == machine.counts()
-        assert loaded.semaphores.list(20) == machine.semaphores.list(20)
+        assert listed(loaded.semaphores, 20) == listed(machine.semaphores, 20)
         assert loaded.sessions.list(20) == machine.sessions.list(20)
 
     @pytest.mark.parametrize(

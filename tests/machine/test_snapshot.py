@@ -17,7 +17,7 @@ from coterie.machine import snapshot
 from coterie.machine.entry import RequestId
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 
 
 def plain(rows: Any) -> Any:
@@ -53,7 +53,7 @@ def test_a_loaded_machine_is_the_same() -> None:
     )
     assert loaded.counts() == machine.counts()
     assert loaded.next_deadline_ms() == machine.next_deadline_ms()
-    assert loaded.locks.list(20) == machine.locks.list(20)
+    assert listed(loaded.locks, 20) == listed(machine.locks, 20)
     assert loaded.sessions.list(20) == machine.sessions.list(20)
     assert loaded.tokens.last == machine.tokens.last
 

@@ -73,6 +73,7 @@ from coterie.api.tasks import (
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
+from tests.machine.drive import listed
 from tests.machine.naive import as_modelled
 from tests.machine.returns import Returns
 from tests.walks import scaled
@@ -995,7 +996,7 @@ class Walk:
 def looks_alike(machine: Machine, model: Model) -> None:
     """Check that all views are equal."""
     now_ms, tasks = machine.now_ms, machine.tasks
-    assert [info.pool for info in tasks.list(now_ms)] == sorted(p.name for p in model.pools)
+    assert [info.pool for info in listed(tasks, now_ms)] == sorted(p.name for p in model.pools)
     for pool in model.pools:
         info = tasks.view(pool.name, now_ms)
         assert info is not None
@@ -1027,7 +1028,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
             (s, len(model.held(pool.name, s)), s in waiting, model.share(pool.name, s))
             for _, s in pool.workers
         ]
-        pictures = tasks.tasks_of(pool.name, now_ms)
+        pictures = list(tasks.tasks_of(pool.name, now_ms))
         assert [p.id for p in pictures] == sorted(task.id for task in mine)
         for picture in pictures:
             task = model.task(pool.name, picture.id)
@@ -1098,7 +1099,7 @@ class Laws:
                 for task in outcome.tasks:
                     grant = (outcome.pool, outcome.session, task.id)
                     assert self.grants.setdefault(task.token, grant) == grant
-        for info in machine.tasks.list(machine.now_ms):
+        for info in listed(machine.tasks, machine.now_ms):
             if not self.some_are_choosy and info.free_count:
                 pool_view = machine.tasks.view(info.pool, machine.now_ms)
                 assert pool_view is not None

@@ -41,7 +41,7 @@ from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
 from coterie.wire import snapshot
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 from tests.machine.test_snapshot import plain
 from tests.machine.ticket_model import resource_view, ticket_view
 
@@ -421,7 +421,7 @@ class TestPictures:
         drive.ask(*(IssueTicket(provider, name, "t") for name in ("b", "a/2", "a/1", "a/3")))
 
         def names(**query: Any) -> list[str]:
-            return [info.name for info in drive.machine.tickets.list(0, **query)]
+            return [info.name for info in listed(drive.machine.tickets, 0, **query)]
 
         assert names() == ["a/1", "a/2", "a/3", "b"]
         assert names(prefix="a/", limit=2) == ["a/1", "a/2"]
@@ -471,7 +471,7 @@ class TestSnapshots:
         loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
         assert plain(loaded.dump()) == plain(machine.dump())
         assert loaded.counts() == machine.counts()
-        assert loaded.tickets.list(20) == machine.tickets.list(20)
+        assert listed(loaded.tickets, 20) == listed(machine.tickets, 20)
         assert loaded.sessions.list(20) == machine.sessions.list(20)
 
     @pytest.mark.parametrize("is_text", [True, False, None])

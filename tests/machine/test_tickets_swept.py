@@ -38,7 +38,7 @@ from coterie.api.tickets import (
 from coterie.machine import ksuids
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, listed
 from tests.walks import scaled
 
 SWEEP_MS = 500
@@ -159,7 +159,7 @@ def test_a_ticket_that_cannot_be_claimed_is_not_free() -> None:
         LockResource(holder, "l"), IssueTicket(issuer, "r", "t"), IssueTicket(holder, "r", "u")
     )
     drive.one(CloseSession(issuer))
-    pictures = drive.machine.tickets.list(0)
+    pictures = listed(drive.machine.tickets, 0)
     assert [(len(picture.tickets), picture.free_count) for picture in pictures] == [(1, 0), (2, 1)]
 
 

@@ -28,12 +28,12 @@ from coterie.api.jobs import JobNotFound
 from coterie.api.primitives import COLLECTIONS
 from coterie.errors import Refused
 from coterie.gateway.derived import command_maker, routes
-from coterie.gateway.paging import named
 from coterie.gateway.principals import KIND_OF, KINDS, FrontPrincipal, NotYetKnown, Principal
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, bad_request, check_id, check_name
 from coterie.gateway.routes import Backup, Local, ReadContext, Route
+from coterie.gateway.views import page_of
 from coterie.machine.access import Access
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
@@ -222,24 +222,6 @@ def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
     return PrincipalView(principal.name, principal.roles, principal.rights)
 
 
-def show_roles(context: ReadContext, request: ParsedRequest) -> RolePage:
-    """Return a page of roles."""
-    roles = context.machine.access.roles
-    return RolePage(*named(roles, context.now_ms, request.query, key=lambda view: view.role))
-
-
-def show_tokens(context: ReadContext, request: ParsedRequest) -> TokenPage:
-    """Return a page of tokens."""
-    tokens = context.machine.access.tokens
-    return TokenPage(*named(tokens, context.now_ms, request.query, key=lambda view: view.id))
-
-
-def show_quotas(context: ReadContext, request: ParsedRequest) -> QuotaPage:
-    """Return a page of quotas."""
-    quotas = context.machine.access.quotas
-    return QuotaPage(*named(quotas, context.now_ms, request.query, key=lambda view: view.objects))
-
-
 def _set_quota(request: ParsedRequest) -> SetQuota:
     objects = check_name(request.path["objects"], "objects")
     collection, slash, _ = objects.partition("/")
@@ -277,9 +259,9 @@ ROUTES = routes(
     "access",
     OPERATIONS,
     {
-        "GET /v1/roles": show_roles,
-        "GET /v1/tokens": show_tokens,
-        "GET /v1/quotas": show_quotas,
+        "GET /v1/roles": page_of("access.roles", RolePage),
+        "GET /v1/tokens": page_of("access.tokens", TokenPage),
+        "GET /v1/quotas": page_of("access.quotas", QuotaPage),
         "GET /v1/whoami": whoami,
     },
     makers={

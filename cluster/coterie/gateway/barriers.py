@@ -11,17 +11,11 @@ def _sessions(view: BarrierView) -> list[str]:
     return [each.session for each in view.members] + [each.session for each in view.waiters]
 
 
-def _weight(view: BarrierView) -> int:
-    return 1 + len(view.members) + len(view.waiters)
-
-
 ROUTES = routes(
     "barriers",
     OPERATIONS,
     {
         "GET /v1/barriers/{name}": one("barriers", BarrierNotFound),
-        "GET /v1/barriers": page_of(
-            "barriers", BarrierPage, lambda view: view.name, _weight, _sessions
-        ),
+        "GET /v1/barriers": page_of("barriers", BarrierPage, _sessions),
     },
 )

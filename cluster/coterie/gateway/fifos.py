@@ -26,7 +26,7 @@ from coterie.gateway.paging import page
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, bad_request, check_name, length_ms
 from coterie.gateway.routes import ReadContext
-from coterie.gateway.views import page_of
+from coterie.gateway.views import name_in, page_of
 
 ID_BYTES: Final = 16
 TIMEOUT_MS_MAX: Final = 366 * 86_400_000
@@ -55,7 +55,7 @@ def with_name(command: Command, _mark: str) -> Command:
 
 def delete(request: ParsedRequest) -> DeleteFifo:
     """Return the command that deletes a queue."""
-    return DeleteFifo(_fifo(request), request.query["force"])
+    return DeleteFifo(name_in(request, "fifo"), request.query["force"])
 
 
 def take(request: ParsedRequest) -> JoinFifo:
@@ -66,7 +66,7 @@ def take(request: ParsedRequest) -> JoinFifo:
         for field, value in asdict(body).items()
         if value is not None
     }
-    return JoinFifo(_fifo(request), "", **timeouts)  # type: ignore[arg-type]  # all are timeouts
+    return JoinFifo(name_in(request, "fifo"), "", **timeouts)  # type: ignore[arg-type]  # all are timeouts
 
 
 def with_ticket(command: Command, _mark: str) -> Command:
@@ -76,7 +76,7 @@ def with_ticket(command: Command, _mark: str) -> Command:
 
 def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
     """Return one ticket."""
-    fifo, ticket = _fifo(request), check_name(request.path["ticket"], "ticket")
+    fifo, ticket = name_in(request, "fifo"), name_in(request, "ticket")
     fifos = context.machine.fifos
     found = fifos.turn(fifo, ticket, context.now_ms)
     if found is None:
@@ -87,28 +87,17 @@ def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
 
 def show(context: ReadContext, request: ParsedRequest) -> FifoView:
     """Return one queue and a page of its tickets."""
-    name, fifos = _fifo(request), context.machine.fifos
+    name, fifos = name_in(request, "fifo"), context.machine.fifos
     after = request.query["after"]
     if after is not None and not (after.isascii() and after.isdigit() and len(after) < 20):
         raise bad_request("after", "is not a valid position; use `next` of the previous page")
     summary = fifos.view(name, context.now_ms)
     if summary is None:
         raise problem_of(FifoNotFound(name))
-    found, following = page(
-        lambda after, limit: list(
-            fifos.turns(name, context.now_ms, after=int(after or 0), limit=limit).items()
-        ),
-        after=after,
-        limit=request.query["limit"],
-        key=lambda numbered: str(numbered[0]),
-        weight=lambda _: 1,
-    )
-    tickets = [ticket for _, ticket in found]
+    limit = request.query["limit"]
+    turns = fifos.turns(name, context.now_ms, after=int(after or 0), limit=limit + 1)
+    tickets, following = page(((str(number), turn) for number, turn in turns.items()), limit)
     return FifoView(**asdict(summary), tickets=tickets, next=following)
-
-
-def _fifo(request: ParsedRequest) -> str:
-    return check_name(request.path["fifo"], "fifo")
 
 
 def _timeout_ms(value: Any, field: str) -> int:
@@ -121,7 +110,7 @@ ROUTES = routes(
     {
         "GET /v1/fifos/{fifo}/tickets/{ticket}": show_ticket,
         "GET /v1/fifos/{fifo}": show,
-        "GET /v1/fifos": page_of("fifos", FifoPage, lambda view: view.fifo),
+        "GET /v1/fifos": page_of("fifos", FifoPage),
     },
     makers={
         "POST /v1/fifos": create,

@@ -21,10 +21,9 @@ from coterie.api.jobs import (
     ReleaseJobBody,
     ReserveJobs,
     TubePage,
-    TubeView,
 )
 from coterie.gateway.derived import routes
-from coterie.gateway.paging import named, page
+from coterie.gateway.paging import page, requested
 from coterie.gateway.payloads import to_bytes
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import (
@@ -38,6 +37,7 @@ from coterie.gateway.requests import (
     wall_ms,
 )
 from coterie.gateway.routes import ReadContext
+from coterie.gateway.views import name_in, one
 
 _BYTES_PER_WEIGHT: Final = 1_024
 
@@ -45,7 +45,7 @@ _BYTES_PER_WEIGHT: Final = 1_024
 def put(request: ParsedRequest) -> PutJob:
     """Return the command that puts a job."""
     body: PutJobBody = request.body
-    tube, rule = _tube(request), body.dead_letter
+    tube, rule = name_in(request, "tube"), body.dead_letter
     data, is_text = to_bytes(body.body, "body", HTTP_BODY_BYTES_MAX)
     delay_ms, at_ms = _delay(body)
     if rule is not None and check_name(rule.tube, "dead_letter.tube") == tube:
@@ -67,7 +67,7 @@ def reserve(request: ParsedRequest) -> ReserveJobs:
     """Return the command that reserves jobs of the tube in the path, or of those in the body."""
     body = request.body
     names = (
-        (_tube(request),)
+        (name_in(request, "tube"),)
         if "tube" in request.path
         else dict.fromkeys(check_name(name, "tubes") for name in body.tubes)
     )
@@ -105,11 +105,7 @@ def cancel_key(request: ParsedRequest) -> CancelKey:
     key = request.query["key"]
     if key is None:
         raise bad_request("key", "is missing, and required: ?key=…")
-    return CancelKey(_tube(request), check_name(key, "key"))
-
-
-def _tube(request: ParsedRequest) -> str:
-    return check_name(request.path["tube"], "tube")
+    return CancelKey(name_in(request, "tube"), check_name(key, "key"))
 
 
 def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int, int | None]:
@@ -131,30 +127,22 @@ def _ttr_ms(value: Any) -> int:
 
 def peek(context: ReadContext, request: ParsedRequest) -> FirstJob:
     """Return the first job of a tube in one state."""
-    found = context.machine.jobs.views.jobs(_tube(request), request.query["state"], context.now_ms)
+    found = context.machine.jobs.views.jobs(
+        name_in(request, "tube"), request.query["state"], context.now_ms
+    )
     return FirstJob(found[0] if found else None)
 
 
 def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
     """Return a page of the jobs of a tube, or the job with a key."""
-    views, tube, query = context.machine.jobs.views, _tube(request), request.query
+    views, tube, query = context.machine.jobs.views, name_in(request, "tube"), request.query
     if query["key"] is not None:
         job = views.job_of(tube, check_name(query["key"], "key"), context.now_ms)
         return JobPage([] if job is None else [job])
-    found = page(
-        lambda after, limit: views.jobs(
-            tube,
-            query["state"],
-            context.now_ms,
-            after=None if after is None else int(after, 16),
-            limit=limit,
-        ),
-        after=query["after"],
-        limit=query["limit"],
-        key=lambda job: f"{job.entry:x}",
-        weight=lambda job: 1 + len(job.body) // _BYTES_PER_WEIGHT,
-    )
-    return JobPage(*found)
+    after = None if query["after"] is None else int(query["after"], 16)
+    jobs = views.jobs(tube, query["state"], context.now_ms, after=after, limit=query["limit"] + 1)
+    rows = ((f"{job.entry:x}", job) for job in jobs)
+    return JobPage(*page(rows, query["limit"], lambda job: 1 + len(job.body) // _BYTES_PER_WEIGHT))
 
 
 def show(context: ReadContext, request: ParsedRequest) -> JobView:
@@ -166,16 +154,11 @@ def show(context: ReadContext, request: ParsedRequest) -> JobView:
     return job
 
 
-def show_tube(context: ReadContext, request: ParsedRequest) -> TubeView:
-    """Return one tube; an unused tube is empty, not missing."""
-    name = _tube(request)
-    return context.machine.jobs.views.tube(name, context.now_ms) or TubeView(name)
-
-
 def show_tubes(context: ReadContext, request: ParsedRequest) -> TubePage:
     """Return a page of tubes."""
     views, query = context.machine.jobs.views, request.query
-    found, following = named(views, context.now_ms, query, key=lambda tube: tube.tube)
+    tubes = ((name, views.view(name, context.now_ms)) for name in requested(views.names, query))
+    found, following = page(tubes, query["limit"])
     # A query has `prefixes` only while access control is on.
     is_limited = "prefixes" in query and not request.principal.may("read", "jobs", "")
     return TubePage(found, None if is_limited else views.totals(), following)
@@ -188,7 +171,7 @@ ROUTES = routes(
         "GET /v1/jobs/{job}": show,
         "GET /v1/tubes/{tube}/jobs": show_jobs,
         "GET /v1/tubes/{tube}/peek": peek,
-        "GET /v1/tubes/{tube}": show_tube,
+        "GET /v1/tubes/{tube}": one("jobs.views"),
         "GET /v1/tubes": show_tubes,
     },
     makers={

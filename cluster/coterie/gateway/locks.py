@@ -33,7 +33,7 @@ from coterie.gateway.requests import (
     wall_ms,
 )
 from coterie.gateway.routes import ReadContext
-from coterie.gateway.views import matcher, reads_sessions, token_check
+from coterie.gateway.views import matcher, name_in, reads_sessions, token_check
 from coterie.machine.locks.records import KIND, Lock
 
 _ADVICE_WEIGHT: Final = 100
@@ -75,7 +75,7 @@ def _names(locks: Sequence[WantedLock | HeldLock]) -> Iterator[str]:
 
 def show(context: ReadContext, request: ParsedRequest) -> LockView:
     """Return one lock."""
-    return _view(context, request, check_name(request.path["name"], "name"))
+    return _view(context, request, name_in(request, "name"))
 
 
 def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
@@ -101,7 +101,7 @@ def show_all(context: ReadContext, request: ParsedRequest) -> LockPage:
 def show_history(context: ReadContext, request: ParsedRequest) -> LockHistory:
     """Return a page of the grants of the lock in the path, or of all locks."""
     machine, query = context.machine, request.query
-    names = check_name(request.path["name"], "name") if request.path else prefixes_of(request.query)
+    names = name_in(request, "name") if request.path else prefixes_of(request.query)
     from_ms = 0 if query["since"] is None else wall_ms(query["since"], "since")
     to_ms = limits.WALL_MS_MAX if query["until"] is None else wall_ms(query["until"], "until")
     below = machine.tokens.last + 1 if query["after"] is None else query["after"]

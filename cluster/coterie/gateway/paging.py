@@ -6,8 +6,10 @@ yielding to the event loop. A page therefore ends early if its objects are large
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Protocol, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from coterie.machine.names import Sorted, with_prefix
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -18,51 +20,16 @@ WEIGHT_MAX = 20_000
 STEPS_MAX = 5_000
 """Maximum number of objects and sessions that a search checks for one page; takes about as long."""
 
-_CHUNK = 2
-
-
-class Pageable(Protocol[T]):
-    """A primitive that lists its objects by name."""
-
-    def list(
-        self, now_ms: int, *, prefix: str = "", after: str | None = None, limit: int = 100
-    ) -> list[T]: ...
-
-
-def _light(_row: Any) -> int:
-    return 1
-
 
 def prefixes_of(query: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the requested prefix, or those parts of it that the client may read, in order."""
     return query.get("prefixes") or (query["prefix"],)
 
 
-def named(
-    things: Pageable[T],
-    now_ms: int,
-    query: Mapping[str, Any],
-    *,
-    key: Callable[[T], str],
-    weight: Callable[[T], int] = _light,
-) -> tuple[list[T], str | None]:
-    """Return a page for the query parameters `prefix`, `after` and `limit`; see `page`."""
-
-    def fetch(after: str | None, limit: int) -> list[T]:
-        rows: list[T] = []
-        for prefix in prefixes_of(query):
-            rows += things.list(now_ms, prefix=prefix, after=after, limit=limit - len(rows))
-            if len(rows) == limit:
-                break
-        return rows
-
-    return page(
-        fetch,
-        after=query["after"],
-        limit=query["limit"],
-        key=key,
-        weight=weight,
-    )
+def requested(names: Sorted, query: Mapping[str, Any]) -> Iterator[str]:
+    """Iterate over the names that the query parameters `prefix` and `after` select."""
+    for prefix in prefixes_of(query):
+        yield from with_prefix(names, prefix, query["after"])
 
 
 def scan(
@@ -79,7 +46,8 @@ def scan(
     Args:
         candidates: in order, each with its key, the steps that its check took, and the object if it matches.
         view: returns the row of an object.
-        limit, weight: see `page`.
+        limit: maximum number of rows.
+        weight: returns the number of entries in a row.
     """
     rows: list[T] = []
     last, steps_left, weight_left = None, STEPS_MAX, WEIGHT_MAX
@@ -99,33 +67,7 @@ def scan(
 
 
 def page(
-    fetch: Callable[[str | None, int], list[T]],
-    *,
-    after: str | None,
-    limit: int,
-    key: Callable[[T], str],
-    weight: Callable[[T], int],
+    rows: Iterable[tuple[str, T]], limit: int, weight: Callable[[T], int] = lambda _: 1
 ) -> tuple[list[T], str | None]:
-    """Return a page of rows, and the key after which the next page starts; None if there is none.
-
-    Args:
-        fetch: returns rows in order, given a key to start after (or None) and their maximum number.
-        after: start after this key.
-        limit: maximum number of rows.
-        key: returns the key of a row.
-        weight: returns the number of entries in a row.
-    """
-    rows: list[T] = []
-    left = WEIGHT_MAX
-    while True:
-        # One more row shows whether there is a next page.
-        wanted = min(_CHUNK, limit + 1 - len(rows))
-        found = fetch(after, wanted)
-        for row in found:
-            if rows and (len(rows) == limit or left < weight(row)):
-                return rows, key(rows[-1])
-            rows.append(row)
-            left -= weight(row)
-        if len(found) < wanted:
-            return rows, None
-        after = key(rows[-1])
+    """Like `scan`, for rows with their keys that are all wanted."""
+    return scan(((key, 0, row) for key, row in rows), lambda row: row, limit=limit, weight=weight)

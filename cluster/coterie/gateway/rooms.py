@@ -70,7 +70,7 @@ ROUTES = routes(
     {
         "GET /v1/rooms/{room}/status": status,
         "GET /v1/rooms/{room}": show,
-        "GET /v1/rooms": page_of("rooms", RoomPage, lambda view: view.room),
+        "GET /v1/rooms": page_of("rooms", RoomPage),
     },
     more={
         "POST /v1/rooms/{room}/join": {"issue": with_pass},

@@ -11,18 +11,12 @@ def _sessions(view: SemaphoreView) -> list[str]:
     return [each.session for each in view.holders] + [each.session for each in view.waiters]
 
 
-def _weight(view: SemaphoreView) -> int:
-    return 1 + len(view.holders) + len(view.waiters)
-
-
 ROUTES = routes(
     "semaphores",
     OPERATIONS,
     {
         "POST /v1/semaphores/{name}/check": token_check("semaphores"),
         "GET /v1/semaphores/{name}": one("semaphores", SemaphoreNotFound),
-        "GET /v1/semaphores": page_of(
-            "semaphores", SemaphorePage, lambda view: view.name, _weight, _sessions
-        ),
+        "GET /v1/semaphores": page_of("semaphores", SemaphorePage, _sessions),
     },
 )

@@ -31,7 +31,7 @@ from coterie.api.tasks import (
     TaskView,
 )
 from coterie.gateway.derived import routes
-from coterie.gateway.paging import named, page
+from coterie.gateway.paging import page, requested
 from coterie.gateway.payloads import to_optional_bytes
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
@@ -44,6 +44,7 @@ from coterie.gateway.requests import (
     wall_ms,
 )
 from coterie.gateway.routes import ReadContext
+from coterie.gateway.views import name_in
 from coterie.node import schedules
 
 EVERY_MS_MIN: Final = 1_000
@@ -65,7 +66,7 @@ def put(request: ParsedRequest) -> PutTasks:
             raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
         ids.add(task.id)
         tasks.append(_new_task(task, field))
-    return PutTasks(_pool(request), tuple(tasks), body.replace, body.cap, body.give_back)
+    return PutTasks(name_in(request, "pool"), tuple(tasks), body.replace, body.cap, body.give_back)
 
 
 def _new_task(task: TaskToPut, field: str) -> NewTask:
@@ -84,7 +85,7 @@ def _new_task(task: TaskToPut, field: str) -> NewTask:
 def finish(request: ParsedRequest) -> FinishTasks:
     """Return the command that finishes tasks."""
     body: FinishTasksBody = request.body
-    return FinishTasks(check_session(body.session), _pool(request), _held(body))
+    return FinishTasks(check_session(body.session), name_in(request, "pool"), _held(body))
 
 
 def release(request: ParsedRequest) -> ReleaseTasks:
@@ -94,7 +95,7 @@ def release(request: ParsedRequest) -> ReleaseTasks:
         raise bad_request("final", "requires an error: only a failed attempt can be the last one")
     return ReleaseTasks(
         session=check_session(body.session),
-        pool=_pool(request),
+        pool=name_in(request, "pool"),
         tasks=_held(body),
         delay_ms=length_ms(body.delay, "delay", 0, YEAR_MS),
         error=None if body.error is None else body.error.failure(),
@@ -104,20 +105,12 @@ def release(request: ParsedRequest) -> ReleaseTasks:
 
 def pause(request: ParsedRequest) -> PauseTask:
     """Return the command that pauses a schedule."""
-    return PauseTask(_pool(request), _task(request), True)
+    return PauseTask(name_in(request, "pool"), name_in(request, "task"), True)
 
 
 def resume(request: ParsedRequest) -> PauseTask:
     """Return the command that resumes a schedule."""
-    return PauseTask(_pool(request), _task(request), False)
-
-
-def _pool(request: ParsedRequest) -> str:
-    return check_name(request.path["pool"], "pool")
-
-
-def _task(request: ParsedRequest) -> str:
-    return check_name(request.path["task"], "task")
+    return PauseTask(name_in(request, "pool"), name_in(request, "task"), False)
 
 
 def _held(body: FinishTasksBody) -> tuple[tuple[str, int | None], ...]:
@@ -176,16 +169,15 @@ def _slots(body: TaskSchedule, field: str) -> Schedule:
 
 def show(context: ReadContext, request: ParsedRequest) -> PoolView:
     """Return one pool with a page of its tasks."""
-    name, tasks = _pool(request), context.machine.tasks
+    name, tasks = name_in(request, "pool"), context.machine.tasks
     pool = tasks.view(name, context.now_ms)
     if pool is None:
         raise problem_of(PoolNotFound(name))
+    views = tasks.tasks_of(name, context.now_ms, request.query["after"])
     found, following = page(
-        lambda after, limit: list(tasks.tasks_of(name, context.now_ms, after=after, limit=limit)),
-        after=request.query["after"],
-        limit=request.query["limit"],
-        key=lambda task: task.id,
-        weight=lambda task: 1 + len(task.runs) + len(task.data or b"") // _BYTES_PER_WEIGHT,
+        ((task.id, task) for task in views),
+        request.query["limit"],
+        lambda task: 1 + len(task.runs) + len(task.data or b"") // _BYTES_PER_WEIGHT,
     )
     return replace(pool, tasks=found, next=following)
 
@@ -193,13 +185,14 @@ def show(context: ReadContext, request: ParsedRequest) -> PoolView:
 def show_all(context: ReadContext, request: ParsedRequest) -> PoolPage:
     """Return a page of pools."""
     tasks, query = context.machine.tasks, request.query
-    return PoolPage(*named(tasks, context.now_ms, query, key=lambda pool: pool.pool))
+    pools = ((name, tasks.summary(name)) for name in requested(tasks.names, query))
+    return PoolPage(*page(pools, query["limit"]))
 
 
 def show_task(context: ReadContext, request: ParsedRequest) -> TaskView:
     """Return one task."""
     tasks = context.machine.tasks
-    found = tasks.task_view(_pool(request), _task(request), context.now_ms)
+    found = tasks.task_view(name_in(request, "pool"), name_in(request, "task"), context.now_ms)
     if isinstance(found, Refusal):
         raise problem_of(found)
     return found

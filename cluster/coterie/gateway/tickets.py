@@ -22,7 +22,7 @@ from coterie.gateway.payloads import to_optional_bytes
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, bad_request, check_name, check_session
 from coterie.gateway.routes import ReadContext
-from coterie.gateway.views import one, page_of
+from coterie.gateway.views import name_in, one, page_of
 
 _BYTES_PER_WEIGHT: Final = 256
 
@@ -33,7 +33,7 @@ def issue(request: ParsedRequest) -> IssueTicket:
     data, is_text = to_optional_bytes(body.data, "data", TICKET_DATA_BYTES_MAX)
     return IssueTicket(
         session=check_session(body.session),
-        name=_resource(request),
+        name=name_in(request, "name"),
         ticket=check_name(body.ticket, "ticket"),
         data=data,
         is_text=is_text,
@@ -45,18 +45,22 @@ def revoke(request: ParsedRequest) -> RevokeTicket:
     session = request.query["session"]
     if session is None:
         raise bad_request("session", "is missing; add ?session= with the session that issued it")
-    return RevokeTicket(check_session(session), _resource(request), _ticket(request))
+    return RevokeTicket(
+        check_session(session), name_in(request, "name"), name_in(request, "ticket")
+    )
 
 
 def check(context: ReadContext, request: ParsedRequest) -> TokenChecked:
     """Compare a token with the current claim; a ticket that does not exist has none."""
     tickets = context.machine.tickets
-    return TokenChecked(*tickets.check(_resource(request), _ticket(request), request.body.token))
+    return TokenChecked(
+        *tickets.check(name_in(request, "name"), name_in(request, "ticket"), request.body.token)
+    )
 
 
 def show_ticket(context: ReadContext, request: ParsedRequest) -> TicketView:
     """Return one ticket."""
-    name, ticket = _resource(request), _ticket(request)
+    name, ticket = name_in(request, "name"), name_in(request, "ticket")
     found = context.machine.tickets.ticket(name, ticket, context.now_ms)
     if found is None:
         raise problem_of(TicketNotFound(name, ticket))
@@ -67,17 +71,8 @@ def _sessions(view: ResourceView) -> list[str | None]:
     return [each.claimant for each in view.tickets] + [each.session for each in view.waiters]
 
 
-def _weight(view: ResourceView) -> int:
-    data_bytes = sum(0 if ticket.data is None else len(ticket.data) for ticket in view.tickets)
-    return 1 + len(view.tickets) + len(view.waiters) + data_bytes // _BYTES_PER_WEIGHT
-
-
-def _resource(request: ParsedRequest) -> str:
-    return check_name(request.path["name"], "name")
-
-
-def _ticket(request: ParsedRequest) -> str:
-    return check_name(request.path["ticket"], "ticket")
+def _data_weight(view: ResourceView) -> int:
+    return sum(len(ticket.data or b"") for ticket in view.tickets) // _BYTES_PER_WEIGHT
 
 
 ROUTES = routes(
@@ -87,9 +82,7 @@ ROUTES = routes(
         "POST /v1/resources/{name}/tickets/{ticket}/check": check,
         "GET /v1/resources/{name}/tickets/{ticket}": show_ticket,
         "GET /v1/resources/{name}": one("tickets", ResourceNotFound),
-        "GET /v1/resources": page_of(
-            "tickets", ResourcePage, lambda view: view.name, _weight, _sessions
-        ),
+        "GET /v1/resources": page_of("tickets", ResourcePage, _sessions, _data_weight),
     },
     makers={
         "POST /v1/resources/{name}/tickets": issue,

@@ -1,23 +1,28 @@
 """Views that most primitives have: one object, a page of objects, the check of a token.
 
-`primitive` is the name of an attribute of the state machine, such as `locks`.
+`primitive` is the name of an attribute of the state machine, such as `locks` or `access.roles`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from coterie.api.base import NotFound
 from coterie.api.operations import TokenChecked
-from coterie.gateway.paging import named, prefixes_of, scan
+from coterie.gateway.paging import page, requested, scan
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, check_name
 from coterie.gateway.routes import ReadContext, View
-from coterie.machine import names
+
+
+def name_in(request: ParsedRequest, field: str) -> str:
+    """Return a name in the path, after checking it."""
+    return check_name(request.path[field], field)
 
 
 def one(primitive: str, missing: Callable[[str], NotFound] | None = None) -> View:
@@ -30,7 +35,7 @@ def one(primitive: str, missing: Callable[[str], NotFound] | None = None) -> Vie
     def show(context: ReadContext, request: ParsedRequest) -> Any:
         [(field, text)] = request.path.items()
         name = check_name(text, field)
-        found = getattr(context.machine, primitive).view(name, context.now_ms)
+        found = attrgetter(primitive)(context.machine).view(name, context.now_ms)
         if found is None and missing is not None:
             raise problem_of(missing(name))
         return found
@@ -40,37 +45,34 @@ def one(primitive: str, missing: Callable[[str], NotFound] | None = None) -> Vie
 
 def page_of(
     primitive: str,
-    page: type[msgspec.Struct],
-    key: Callable[[Any], str],
-    weight: Callable[[Any], int] = lambda _: 1,
-    sessions: Callable[[Any], Iterable[str | None]] | None = None,
+    response: type[msgspec.Struct],
+    sessions: Callable[[Any], Sequence[str | None]] = lambda _: (),
+    data_weight: Callable[[Any], int] = lambda _: 0,
 ) -> View:
     """Return the view of a page of objects, by name.
 
     Args:
-        page: Struct with the objects, and the name after which the next page starts.
-        key: returns the name of an object.
-        weight: returns the number of entries in an object; see `paging.page`.
-        sessions: returns the holders and waiters of an object, if the operation has the parameter `search`.
+        response: Struct with the objects, and the name after which the next page starts.
+        sessions: returns the session of each holder and waiter of an object.
+        data_weight: returns the weight of the data of an object; see `paging.scan`.
     """
 
+    def weight(view: Any) -> int:
+        return 1 + len(sessions(view)) + data_weight(view)
+
     def show(context: ReadContext, request: ParsedRequest) -> Any:
-        objects = getattr(context.machine, primitive)
-        query = request.query
-        if sessions is None or not query["search"]:
-            return page(*named(objects, context.now_ms, query, key=key, weight=weight))
-        matches = matcher(context, request)
+        objects, query = attrgetter(primitive)(context.machine), request.query
         views = (
-            objects.view(name, context.now_ms)
-            for prefix in prefixes_of(query)
-            for name in names.page(objects.names, prefix, query["after"], len(objects.names))
+            (name, objects.view(name, context.now_ms)) for name in requested(objects.names, query)
         )
+        if not query.get("search"):
+            return response(*page(views, query["limit"], weight))
+        matches = matcher(context, request)
         candidates = (
-            (key(view), weight(view), view if matches(key(view), sessions(view)) else None)
-            for view in views
-            if view is not None
+            (name, weight(view), view if matches(name, sessions(view)) else None)
+            for name, view in views
         )
-        return page(*scan(candidates, lambda view: view, limit=query["limit"], weight=weight))
+        return response(*scan(candidates, lambda view: view, limit=query["limit"], weight=weight))
 
     return show
 
@@ -99,7 +101,7 @@ def token_check(primitive: str) -> View:
 
     def check(context: ReadContext, request: ParsedRequest) -> TokenChecked:
         [(field, name)] = request.path.items()
-        objects = getattr(context.machine, primitive)
+        objects = attrgetter(primitive)(context.machine)
         return TokenChecked(*objects.check(check_name(name, field), request.body.token))
 
     return check

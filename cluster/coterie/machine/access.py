@@ -33,7 +33,6 @@ from coterie.api.access import (
 from coterie.api.base import Outcome, QueueFull
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
-from coterie.machine.names import Listed
 from coterie.machine.primitive import Primitive, Record, Table, Weighed
 from coterie.machine.restoring import Restoring, must
 
@@ -64,7 +63,7 @@ class AccessToken(Record):
     expires_ms: int | None
 
 
-class Roles(Listed[RoleView]):
+class Roles:
     """The rights of each role, by name."""
 
     def __init__(self) -> None:
@@ -75,7 +74,7 @@ class Roles(Listed[RoleView]):
         return RoleView(name, self.names[name])
 
 
-class AccessTokens(Listed[TokenView]):
+class AccessTokens:
     """The tokens by id."""
 
     def __init__(self) -> None:

@@ -34,7 +34,6 @@ from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
-from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
@@ -122,7 +121,7 @@ class _EntryRecord(Record):
 _row_of_entry = row_of(_EntryRecord)
 
 
-class Barriers(Primitive, Listed[BarrierView]):
+class Barriers(Primitive):
     """All barriers that are in use."""
 
     kind = KIND

@@ -1,16 +1,14 @@
-"""Pages of sorted names."""
+"""Sorted names: listing and counting them by prefix."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
-from typing import Generic, TypeAlias, TypeVar
+from itertools import takewhile
+from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
-
-V = TypeVar("V")
 
 _UNUSED_MAX = 1_000
 _LAST = "\U0010ffff" * limits.NAME_BYTES_MAX
@@ -83,33 +81,8 @@ class Names:
 Sorted: TypeAlias = SortedList | SortedDict | Names
 
 
-class Listed(Generic[V]):
-    """Base of primitives whose objects are listed by name.
-
-    Attributes:
-        names: of all objects, sorted.
-    """
-
-    names: Sorted
-
-    def view(self, name: str, now_ms: int) -> V | None:
-        """Return the state of one object; None if it does not exist."""
-        raise NotImplementedError
-
-    def list(
-        self, now_ms: int, *, prefix: str = "", after: str | None = None, limit: int = 100
-    ) -> list[V]:
-        """Return at most `limit` objects whose names start with `prefix`, by name.
-
-        Args:
-            after: start after this name, which need not exist.
-        """
-        found = (self.view(name, now_ms) for name in page(self.names, prefix, after, limit))
-        return [view for view in found if view is not None]
-
-
-def page(names: Sorted, prefix: str, after: str | None, limit: int) -> Iterator[str]:
-    """Iterate over at most `limit` names that start with `prefix`, in order.
+def with_prefix(names: Sorted, prefix: str, after: str | None = None) -> Iterator[str]:
+    """Iterate over the names that start with `prefix`, in order.
 
     Args:
         after: start after this name, which need not exist.
@@ -118,10 +91,7 @@ def page(names: Sorted, prefix: str, after: str | None, limit: int) -> Iterator[
         found = names.irange(minimum=after, inclusive=(False, True))
     else:
         found = names.irange(minimum=prefix)
-    for name in islice(found, limit):
-        if not name.startswith(prefix):
-            return
-        yield name
+    return takewhile(lambda name: name.startswith(prefix), found)
 
 
 def count(names: Sorted, prefix: str) -> int:

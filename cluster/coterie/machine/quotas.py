@@ -8,16 +8,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import takewhile
 
 from sortedcontainers import SortedDict
 
 from coterie.api.access import JOB_BYTES, JOB_OVERHEAD_BYTES, QuotaView
 from coterie.api.base import QueueFull
-from coterie.machine.names import Listed, Sorted, count, has_more
+from coterie.machine.names import Sorted, count, has_more, with_prefix
 
 
-class Quotas(Listed[QuotaView]):
+class Quotas:
     """The quotas by the objects that they limit.
 
     Args:
@@ -39,8 +38,7 @@ class Quotas(Listed[QuotaView]):
         collection, _, prefix = objects.partition("/")
         self._lengths[len(prefix)] = None
         if collection == JOB_BYTES:
-            following = self._objects["tubes"].irange(prefix)
-            tubes = takewhile(lambda tube: tube.startswith(prefix), following)
+            tubes = with_prefix(self._objects["tubes"], prefix)
             self._used[objects] = sum(self._stored.get(tube, 0) for tube in tubes)
 
     def delete(self, objects: str) -> bool:

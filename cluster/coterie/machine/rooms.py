@@ -43,7 +43,6 @@ from coterie.machine.core import Core
 from coterie.machine.deadlines import DISARMED, ROOM_SLIDES
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
-from coterie.machine.names import Listed
 from coterie.machine.primitive import (
     Check,
     Primitive,
@@ -205,7 +204,7 @@ class _RoomRecord(Record):
     check_every_ms: int
 
 
-class Rooms(Primitive, Listed[RoomView]):
+class Rooms(Primitive):
     """All rooms."""
 
     kind = KIND

@@ -46,7 +46,6 @@ from coterie.api.semaphores import (
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
-from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
@@ -144,7 +143,7 @@ class _PlaceRecord(Record):
 _row_of_place = row_of(_PlaceRecord)
 
 
-class Semaphores(Primitive, Listed[SemaphoreView]):
+class Semaphores(Primitive):
     """All semaphores.
 
     Attributes:

@@ -26,6 +26,7 @@ from coterie.api.fifos import (
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
+from tests.machine.drive import listed
 from tests.simulation.clients import Client, Part, Pause, Story, Task
 from tests.simulation.network import MS
 from tests.simulation.workloads.base import Book, Complain, Entry, Workload
@@ -86,7 +87,7 @@ class FifoBook(Book):
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other queues."""
         known = sorted(name for name in self._lines)
-        held = [info.fifo for info in machine.fifos.list(machine.now_ms)]
+        held = [info.fifo for info in listed(machine.fifos, machine.now_ms)]
         if known != held:
             self.complain("turns", f"fifos: machine {held}, book {known}")
 

@@ -43,6 +43,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.limits import JOB_DATE_MARGIN_MS
 from coterie.machine.machine import Machine
+from tests.machine.drive import listed
 from tests.simulation.clients import Client, Part, Pause, Session, Story
 from tests.simulation.network import MS
 from tests.simulation.workloads.base import Book, Complain, Entry, Workload
@@ -268,7 +269,7 @@ class JobBook(Book):
                 or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
             ):
                 self.complain("no job late", f"job {number}: machine {found}, book {job}")
-        for tube in views.list(machine.now_ms):
+        for tube in listed(views, machine.now_ms):
             if tube.waiting and tube.ready and not tube.resumes_in_ms:
                 self.complain("nobody waits for nothing", f"{tube}")
 

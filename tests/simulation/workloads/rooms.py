@@ -12,6 +12,7 @@ from coterie.api.base import Outcome
 from coterie.api.rooms import DeleteRoom, JoinRoom, RoomDeleted, RoomJoined, RoomSet, SetRoom
 from coterie.machine.entry import RequestId
 from coterie.machine.machine import Machine
+from tests.machine.drive import listed
 from tests.simulation.clients import Client, Pause, Story
 from tests.simulation.network import MS
 from tests.simulation.workloads.base import Book, Complain, Entry, Workload
@@ -123,7 +124,7 @@ class RoomBook(Book):
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other rooms."""
-        held = [info.room for info in machine.rooms.list(machine.now_ms)]
+        held = [info.room for info in listed(machine.rooms, machine.now_ms)]
         if held != sorted(self._rooms):
             self.complain("places", f"rooms: machine {held}, book {sorted(self._rooms)}")
 

@@ -114,7 +114,7 @@ class TaskBook(Book):
         for name, page in self._pools.items():
             info = machine.tasks.view(name, machine.now_ms)
             assert info is not None
-            tasks = machine.tasks.tasks_of(name, machine.now_ms)
+            tasks = list(machine.tasks.tasks_of(name, machine.now_ms))
             free = {task.id for task in tasks if any(run.state == "free" for run in task.runs)}
             for worker in info.sessions:
                 only = page.workers[worker.session]
@@ -310,7 +310,7 @@ class TaskBook(Book):
     def _compare(self, index: int, machine: Machine) -> None:
         """Compare the state machine with the book."""
         for name, page in self._pools.items():
-            pictures = machine.tasks.tasks_of(name, machine.now_ms)
+            pictures = list(machine.tasks.tasks_of(name, machine.now_ms))
             ids = {task.id for task in pictures}
             page.delayed = sum(run.state == "delayed" for task in pictures for run in task.runs)
             if ids != page.tasks.keys():

@@ -64,13 +64,12 @@ from coterie.machine.fifos.records import (
     load_tickets,
 )
 from coterie.machine.fifos.turns import KIND, Fifo, FifoQueueEntry, FifoTicket, TicketTimer
-from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import Blocker, Check, Primitive, Table, thing_in
 from coterie.machine.restoring import Restoring, must
 
 
-class Fifos(Primitive, Listed[FifoSummary]):
+class Fifos(Primitive):
     """All FIFO queues."""
 
     kind = KIND

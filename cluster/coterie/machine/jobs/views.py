@@ -5,12 +5,11 @@ from __future__ import annotations
 from coterie.api.jobs import STATES, JobTotals, JobView, TubeView
 from coterie.machine.jobs.store import JobStore
 from coterie.machine.jobs.tubes import BURIED, DELAYED, READY, RESERVED, Job, JobCounters
-from coterie.machine.names import Listed
 
 _NO_HISTORY = JobCounters()
 
 
-class JobViews(Listed[TubeView]):
+class JobViews:
     """Read-only access to jobs and tubes."""
 
     def __init__(self, store: JobStore) -> None:
@@ -70,7 +69,9 @@ class JobViews(Listed[TubeView]):
             oldest_ready_ms=None if oldest is None else max(0, now_ms - oldest.created_ms),
         )
 
-    view = tube
+    def view(self, name: str, now_ms: int) -> TubeView:
+        """Return one tube; an unused tube is empty, not missing."""
+        return self.tube(name, now_ms) or TubeView(name)
 
     def totals(self) -> JobTotals:
         """Return the sums over all tubes."""

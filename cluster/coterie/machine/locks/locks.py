@@ -52,7 +52,6 @@ from coterie.machine.locks.records import (
     newest,
     rank_of,
 )
-from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
@@ -94,7 +93,7 @@ class _PlaceRecord(Record):
 _row_of_place = row_of(_PlaceRecord)
 
 
-class Locks(Primitive, Listed[LockView]):
+class Locks(Primitive):
     """All locks with holders or waiters. Free locks are not stored."""
 
     kind = KIND

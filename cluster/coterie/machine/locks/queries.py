@@ -11,7 +11,7 @@ from coterie.api.locks import GrantPeriod, LockHistory, mode_of
 from coterie.machine.core import Core
 from coterie.machine.locks.history import Row
 from coterie.machine.locks.records import Lock, LockTable
-from coterie.machine.names import page
+from coterie.machine.names import with_prefix
 
 _CURRENT_MAX = 5_000
 
@@ -27,7 +27,7 @@ class LockQueries:
         """Iterate over the locks with one of these sorted prefixes, starting after a name."""
         locks = self._table.by_name
         for prefix in prefixes:
-            yield from map(locks.__getitem__, page(self._table.names, prefix, after, len(locks)))
+            yield from map(locks.__getitem__, with_prefix(self._table.names, prefix, after))
 
     def by_queue(self, prefixes: tuple[str, ...], length: int, after: str) -> Iterator[Lock]:
         """Iterate over the locks with waiters, longest queue first, starting after a length and name.

@@ -63,7 +63,7 @@ from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
-from coterie.machine.names import page
+from coterie.machine.names import with_prefix
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import Blocker, Check, Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
@@ -438,29 +438,19 @@ class Tasks(Primitive):
         pool = self.pools.get(name)
         return None if pool is None else view_of_pool(pool, now_ms)
 
-    def list(
-        self, now_ms: int, *, prefix: str = "", after: str | None = None, limit: int = 100
-    ) -> list[PoolSummary]:
-        """Return at most `limit` pools whose names start with `prefix`, by name.
-
-        Args:
-            after: start after this name, which need not exist.
-        """
-        return [summary_of(self.pools[name]) for name in page(self.names, prefix, after, limit)]
+    def summary(self, name: str) -> PoolSummary:
+        """Return the state of a pool that exists, in numbers."""
+        return summary_of(self.pools[name])
 
     def task_view(self, name: str, id: str, now_ms: int) -> TaskView | Refusal:
         """Return the state of one task, or why there is none."""
         task = self._task(name, id)
         return task if isinstance(task, Refusal) else view_of_task(task, now_ms)
 
-    def tasks_of(
-        self, name: str, now_ms: int, *, after: str | None = None, limit: int = 100
-    ) -> Sequence[TaskView]:
-        """Return at most `limit` tasks of a pool, by id."""
-        pool = self.pools.get(name)
-        if pool is None:
-            return []
-        return [view_of_task(pool.tasks[id], now_ms) for id in page(pool.ids, "", after, limit)]
+    def tasks_of(self, name: str, now_ms: int, after: str | None = None) -> Iterator[TaskView]:
+        """Iterate over the tasks of a pool that exists, by id, starting after one."""
+        pool = self.pools[name]
+        return (view_of_task(pool.tasks[id], now_ms) for id in with_prefix(pool.ids, "", after))
 
     # Helpers.
 

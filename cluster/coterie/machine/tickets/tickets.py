@@ -37,7 +37,6 @@ from coterie.api.tickets import (
 )
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
-from coterie.machine.names import Listed
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import Blocker, Check
 from coterie.machine.sessions import Owned, Session
@@ -63,7 +62,7 @@ SHOWN_BYTES_MAX = 1024 * 1024
 """Total data of tickets in the view of a resource."""
 
 
-class Tickets(TicketdStore, Listed[ResourceView]):
+class Tickets(TicketdStore):
     """All tickets, by resource."""
 
     kind = KIND
