@@ -236,10 +236,10 @@ def test_a_prediction_is_what_the_machine_then_answers(number: int, seed: int) -
         walk.read(machine.apply(index, walk.batch(machine)))
         things = [(kind, "none") for kind in ASKS]
         things += [("lock", name) for name, _ in machine.locks]
-        things += [("semaphore", name) for name, _ in machine.semaphores]
-        things += [("ticket", name) for name, _ in machine.tickets]
+        things += [("semaphore", name) for name in machine.semaphores.names]
+        things += [("ticket", name) for name in machine.tickets.names]
         things += [("tube", name) for name in machine.jobs.store.tubes]
-        things += [("task", pool.name) for pool in machine.tasks]
+        things += [("task", name) for name in machine.tasks.names]
         things += [("fifo", fifo.name) for fifo in machine.fifos]
         sessions = [session.id for session in machine.sessions]
         if index % 4 or not sessions:

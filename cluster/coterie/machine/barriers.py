@@ -128,7 +128,7 @@ class Barriers(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._by_name: SortedDict[str, Barrier] = SortedDict()
+        self._by_name: dict[str, Barrier] = SortedDict()
         self.names = self._by_name
         self.handlers = {
             EnterBarrier: self.enter,
@@ -148,7 +148,7 @@ class Barriers(Primitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.gone(command.session)
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         if barrier is None:
             if (refusal := core.full("barriers", BARRIERS_MAX, name)) is not None:
                 return refusal
@@ -185,7 +185,7 @@ class Barriers(Primitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.gone(command.session)
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         member = None if barrier is None else barrier.members.get(session.id)
         if barrier is None or member is None:
             return NotHolder(name, session.id, KIND)
@@ -224,7 +224,7 @@ class Barriers(Primitive):
 
     def settle(self, name: str) -> None:
         """End the round if all have left, begin the next one if all are there."""
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         if barrier is None:
             return
         if barrier.inside == 0:
@@ -254,7 +254,7 @@ class Barriers(Primitive):
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return why a session could not enter now."""
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         if barrier is None:
             return None
         refusal = self._incomplete(name, barrier, session)
@@ -262,7 +262,7 @@ class Barriers(Primitive):
 
     def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
         """Return the members who have not left: the next round waits for them."""
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         for other, member in () if barrier is None else barrier.members.items():
             if not member.has_left and other != session:
                 yield Blocker(other, member.token, member.since_ms, None)
@@ -271,7 +271,7 @@ class Barriers(Primitive):
 
     def view(self, name: str, now_ms: int) -> BarrierView | None:
         """Return the state of one barrier; None if it is not in use."""
-        barrier = self._by_name.get(name, None)
+        barrier = self._by_name.get(name)
         if barrier is None:
             return None
         members = [

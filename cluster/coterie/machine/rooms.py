@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import ClassVar, NamedTuple
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.base import Outcome, Refusal
@@ -211,8 +211,8 @@ class Rooms(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._by_name: dict[str, Room] = {}
-        self.names = SortedList()
+        self._by_name: dict[str, Room] = SortedDict()
+        self.names = self._by_name
         self.handlers = {
             SetRoom: self.set,
             DeleteRoom: self.delete,
@@ -240,7 +240,7 @@ class Rooms(Primitive):
             room = _new_room(
                 name, core.tokens.next(), settings, core.now_ms, command.check_every_ms
             )
-            self._add(room)
+            self._by_name[room.name] = room
             self._emit("created", room)
             return RoomSet(name, *settings, room.token, created=True)
         if settings != room.settings and not command.only_new:
@@ -259,7 +259,6 @@ class Rooms(Primitive):
             return RoomNotFound(command.room)
         self._stop(room)
         del self._by_name[room.name]
-        self.names.remove(room.name)
         self._emit("deleted", room)
         return RoomDeleted(room.name)
 
@@ -329,10 +328,6 @@ class Rooms(Primitive):
     def _refuse(self, command: DeleteRoom | JoinRoom) -> Refusal | None:
         return None if command.room in self._by_name else RoomNotFound(command.room)
 
-    def _add(self, room: Room) -> None:
-        self._by_name[room.name] = room
-        self.names.add(room.name)
-
     def _emit(self, what: str, room: Room, *more: tuple[str, int]) -> None:
         self._core.events.append(Event(what, KIND, room.name, None, room.token, more))
 
@@ -382,8 +377,7 @@ class Rooms(Primitive):
     # Snapshots.
 
     def _dump(self) -> Weighed:
-        for name in self.names:
-            room = self._by_name[name]
+        for name, room in self._by_name.items():
             timer = room.timer
             yield (
                 1,
@@ -425,7 +419,7 @@ class Rooms(Primitive):
             room.since_ms = record.since_ms
             room.joined, room.expired_to = record.joined, record.expired_to
             room.steps = deque(record.steps)
-            self._add(room)
+            self._by_name[room.name] = room
             if room.joined <= room.window_end:
                 must(
                     (record.order, record.deadline_ms) == (0, DISARMED),

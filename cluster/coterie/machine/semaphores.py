@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
@@ -155,8 +155,8 @@ class Semaphores(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._by_name: dict[str, Semaphore] = {}
-        self.names = SortedList()
+        self._by_name: dict[str, Semaphore] = SortedDict()
+        self.names = self._by_name
         self.grants = 0
         self.waiters = 0
         self.handlers = {
@@ -187,7 +187,8 @@ class Semaphores(Primitive):
         core, name = self._core, command.name
         semaphore = self._by_name.get(name)
         if semaphore is None:
-            semaphore, previous_limit = self._new(name, command.limit), None
+            semaphore = self._by_name[name] = Semaphore(command.limit)
+            previous_limit = None
             core.events.append(Event("made", KIND, name, more=(("limit", command.limit),)))
         else:
             previous_limit, semaphore.limit = semaphore.limit, command.limit
@@ -212,7 +213,6 @@ class Semaphores(Primitive):
             return refusal
         name = command.name
         del self._by_name[name]
-        self.names.remove(name)
         self._core.events.append(Event("deleted", KIND, name))
         return SemaphoreDeleted(name)
 
@@ -309,7 +309,7 @@ class Semaphores(Primitive):
 
     def places(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of each queue."""
-        return (place for _, semaphore in self for _, _, place in semaphore.queue)
+        return (place for semaphore in self._by_name.values() for _, _, place in semaphore.queue)
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for one unit and the default priority."""
@@ -380,10 +380,6 @@ class Semaphores(Primitive):
             more_holders=len(semaphore.holders) - len(holders),
         )
 
-    def __iter__(self) -> Iterator[tuple[str, Semaphore]]:
-        """Iterate in order of name."""
-        return ((name, self._by_name[name]) for name in self.names)
-
     # Implementation.
 
     def _would_refuse_to_set(self, command: SetSemaphore) -> Refusal | None:
@@ -449,11 +445,6 @@ class Semaphores(Primitive):
         if len(semaphore.holders) >= limits.GRANTS_PER_SEMAPHORE_MAX:
             return QueueFull("grants of a semaphore", limits.GRANTS_PER_SEMAPHORE_MAX)
         return session, semaphore
-
-    def _new(self, name: str, limit: int) -> Semaphore:
-        self._by_name[name] = semaphore = Semaphore(limit)
-        self.names.add(name)
-        return semaphore
 
     def _take(self, name: str, token: int) -> int:
         """Remove a grant, and return its units."""
@@ -523,7 +514,7 @@ class Semaphores(Primitive):
     # Snapshots.
 
     def _dump_semaphores(self) -> Weighed:
-        for name, semaphore in self:
+        for name, semaphore in self._by_name.items():
             yield 1, [name, semaphore.limit]
 
     def _load_semaphores(self, records: Iterable[_SemaphoreRecord], restoring: Restoring) -> None:
@@ -532,10 +523,10 @@ class Semaphores(Primitive):
             must(name is None or name < record.name, "semaphores are not in order of name")
             must(record.limit >= 0, "a limit is below zero")
             name = record.name
-            self._new(record.name, record.limit)
+            self._by_name[record.name] = Semaphore(record.limit)
 
     def _dump_grants(self) -> Weighed:
-        for name, semaphore in self:
+        for name, semaphore in self._by_name.items():
             for token, grant in semaphore.holders.items():
                 yield (
                     1,
@@ -557,7 +548,7 @@ class Semaphores(Primitive):
             )
 
     def _dump_places(self) -> Weighed:
-        for _, semaphore in self:
+        for semaphore in self._by_name.values():
             for _, _, place in semaphore.queue:
                 yield 1, _row_of_place(place)
 
@@ -576,7 +567,7 @@ class Semaphores(Primitive):
             semaphore = self._by_name[record.name]
             self._enter(semaphore, place, semaphore.rank(place.priority, place.arrival))
             restoring.stand(place)
-        for _, semaphore in self:
+        for semaphore in self._by_name.values():
             if semaphore.queue:
                 units = semaphore.queue[0][2].units
                 must(

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.base import Outcome, QueueFull, Refusal, StaleToken
@@ -76,8 +76,8 @@ class Fifos(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._by_name: dict[str, Fifo] = {}
-        self.names = SortedList()
+        self._by_name: dict[str, Fifo] = SortedDict()
+        self.names = self._by_name
         self._tickets: dict[str, FifoTicket] = {}
         self.handlers = {
             CreateFifo: self.create,
@@ -124,7 +124,7 @@ class Fifos(Primitive):
             self._use(fifo)
             return FifoCreated(name, *settings, created=False)
         fifo = Fifo(name, core.tokens.next(), *settings, command.drops_tickets)
-        self._add(fifo)
+        self._by_name[fifo.name] = fifo
         self._use(fifo)
         core.events.append(Event("created", KIND, name))
         return FifoCreated(name, *settings, created=True)
@@ -333,7 +333,7 @@ class Fifos(Primitive):
 
     def __iter__(self) -> Iterator[Fifo]:
         """Iterate over the queues by name."""
-        return (self._by_name[name] for name in self.names)
+        return iter(self._by_name.values())
 
     # The refusal of a command; None if it is accepted.
 
@@ -394,7 +394,7 @@ class Fifos(Primitive):
 
     def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
         for fifo in load_fifos(self._core, records, restoring):
-            self._add(fifo)
+            self._by_name[fifo.name] = fifo
 
     def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
         for ticket in load_tickets(self._core, self._by_name, records, restoring):
@@ -406,10 +406,6 @@ class Fifos(Primitive):
                 is_watched or fifo.is_kept or not fifo.unused_destroy_timeout_ms,
                 "an unused queue has no deadline",
             )
-
-    def _add(self, fifo: Fifo) -> None:
-        self._by_name[fifo.name] = fifo
-        self.names.add(fifo.name)
 
     def _use(self, fifo: Fifo) -> None:
         """Restart the timer of an unused queue. Call this after the use, which may have stopped it."""
@@ -467,7 +463,6 @@ class Fifos(Primitive):
         core = self._core
         core.deadlines.disarm(fifo)
         del self._by_name[fifo.name]
-        self.names.remove(fifo.name)
         gone = FifoNotFound(fifo.name)
         for ticket in fifo.tickets():
             self._stop(ticket)

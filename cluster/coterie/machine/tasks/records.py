@@ -115,10 +115,11 @@ def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
 class _Rows:
     def __init__(self, tasks: Tasks, core: Core) -> None:
         self._tasks = tasks
+        self._pools = tasks.pools
         self._core = core
 
     def dump_pools(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             yield 1, [pool.name, pool.cap, pool.give_back, pool.last_number]
 
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
@@ -127,10 +128,12 @@ class _Rows:
             must(last is None or last < record.name, "pools are not in order of name")
             must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
             last = record.name
-            self._tasks.add(Pool(record.name, record.cap, record.give_back, record.last_number))
+            self._pools[record.name] = Pool(
+                record.name, record.cap, record.give_back, record.last_number
+            )
 
     def dump_workers(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for worker in pool.workers.values():
                 only = None if worker.only is None else list(worker.only)
                 weight = weight_of(0 if only is None else sum(len(id) for id in only))
@@ -149,7 +152,7 @@ class _Rows:
     def load_workers(self, records: Iterable[_WorkerRecord], restoring: Restoring) -> None:
         last = ("", 0)
         for record in records:
-            pool = self._tasks.pools[record.pool]
+            pool = self._pools[record.pool]
             must(last < (record.pool, record.token), "workers are not in order")
             last = (record.pool, record.token)
             must(record.session not in pool.workers, "a session works in a pool twice")
@@ -160,7 +163,7 @@ class _Rows:
             self._tasks.workers += 1
 
     def dump_tasks(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for id in pool.ids:
                 task = pool.tasks[id]
                 error = task.last_error
@@ -173,7 +176,7 @@ class _Rows:
         for record in records:
             must(last < (record.pool, record.id), "tasks are not in order")
             last = (record.pool, record.id)
-            pool = self._tasks.pools[record.pool]
+            pool = self._pools[record.pool]
             pool.tasks[record.id] = Task(
                 pool,
                 record.id,
@@ -185,12 +188,12 @@ class _Rows:
                 record.last_run,
             )
             self._tasks.tasks += 1
-        for pool in self._tasks:
+        for pool in self._pools.values():
             # At once: a million of them one by one take seconds.
             pool.ids.update(pool.tasks)
 
     def dump_timings(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for id in pool.ids:
                 timing = pool.tasks[id].timing
                 if timing is not None:
@@ -225,7 +228,7 @@ class _Rows:
             restoring.token(record.revision)
             must(record.revision not in revisions, "two questions have one revision")
             revisions.add(record.revision)
-            task = self._tasks.pools[record.pool].tasks[record.id]
+            task = self._pools[record.pool].tasks[record.id]
             timing = task.timing = TaskTiming(
                 record.schedule,
                 record.paused,
@@ -251,7 +254,7 @@ class _Rows:
             self._tasks.slots.restore(task)
 
     def dump_runs(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for run in pool.runs.values():
                 yield 1, _row_of_run(run)
 
@@ -261,7 +264,7 @@ class _Rows:
         for record in records:
             must(last < (record.pool, record.number), "runs are not in order")
             last = (record.pool, record.number)
-            pool = self._tasks.pools[record.pool]
+            pool = self._pools[record.pool]
             must(record.number <= pool.last_number, "a run's number was never given")
             task = pool.tasks[record.id]
             run = Run(task, record.number, record.slot_ms)
@@ -296,7 +299,7 @@ class _Rows:
             worker = run.task.pool.workers[run.session]
             must(worker.token < run.token, "a grant is older than its worker")
             worker.held[run.number] = run
-        for pool in self._tasks:
+        for pool in self._pools.values():
             pool.free.update(run.number for run in pool.runs.values() if run.state == FREE)
             for task in pool.tasks.values():
                 _check(task)
@@ -312,13 +315,13 @@ class _Rows:
             stop = Stop(record.pool, record.id, record.session, record.token, record.own)
             must(stopping.add(stop), "a session has to stop a task twice")
             restoring.own(stop.session, stop.thing, stop.own)
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for run in pool.runs.values():
                 if run.state == FREE:
                     must(not stopping.has(pool.name, run.task.id), "a task is free too early")
 
     def dump_places(self) -> Weighed:
-        for pool in self._tasks:
+        for pool in self._pools.values():
             for _, place in pool.line:
                 yield 1, [pool.name, place.session, place.arrival, place.since_ms]
 
@@ -327,7 +330,7 @@ class _Rows:
         for record in records:
             must(last < (record.pool, record.arrival), "places are not in order")
             last = (record.pool, record.arrival)
-            pool = self._tasks.pools[record.pool]
+            pool = self._pools[record.pool]
             worker = pool.workers[record.session]
             must(record.session not in pool.places, "a session waits for a pool twice")
             must(not worker.held, "a worker waits although it holds tasks")

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
 from coterie.api.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
@@ -79,7 +79,7 @@ class Tasks(Primitive):
     """All pools.
 
     Attributes:
-        pools: by name.
+        pools: by name, sorted.
         tasks: number of tasks in all pools.
         workers: number of workers in all pools; a session counts once for each pool.
         slots: schedules.
@@ -89,8 +89,8 @@ class Tasks(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.pools: dict[str, Pool] = {}
-        self.names = SortedList()
+        self.pools: dict[str, Pool] = SortedDict()
+        self.names = self.pools
         self.tasks = 0
         self.workers = 0
         self.runs = Runs(core)
@@ -119,10 +119,6 @@ class Tasks(Primitive):
         }
         self.tables = tables(self, core)
 
-    def __iter__(self) -> Iterator[Pool]:
-        """Yield the pools by name."""
-        return (self.pools[name] for name in self.names)
-
     # Commands that change tasks.
 
     def put(self, command: PutTasks, _: RequestId) -> TasksPut | Refusal:
@@ -132,7 +128,7 @@ class Tasks(Primitive):
         if (refusal := self._no_room(pool, command, named)) is not None:
             return refusal
         if pool is None:
-            pool = self.add(Pool(command.pool))
+            pool = self.pools[command.pool] = Pool(command.pool)
         if command.cap is not None:
             pool.cap = command.cap
         if command.give_back is not None:
@@ -186,7 +182,6 @@ class Tasks(Primitive):
             session.lost((KIND, name, ""))
         self.workers -= len(pool.workers)
         del self.pools[name]
-        self.names.remove(name)
         core.events.append(Event("removed", KIND, name, more=(("tasks", removed),)))
         return PoolRemoved(name, removed)
 
@@ -405,7 +400,7 @@ class Tasks(Primitive):
 
     def places(self) -> Iterator[QueueEntry]:
         """Yield all queue entries by pool, in order of arrival."""
-        return (place for pool in self for _, place in pool.line)
+        return (place for pool in self.pools.values() for _, place in pool.line)
 
     def refusal(self, name: str, session: str) -> Outcome | None:
         """Return why the session cannot get any task now, or None."""
@@ -453,12 +448,6 @@ class Tasks(Primitive):
         return (view_of_task(pool.tasks[id], now_ms) for id in with_prefix(pool.ids, "", after))
 
     # Helpers.
-
-    def add(self, pool: Pool) -> Pool:
-        """Add a pool."""
-        self.pools[pool.name] = pool
-        self.names.add(pool.name)
-        return pool
 
     def _task(self, pool_name: str, id: str) -> Task | Refusal:
         pool = self.pools.get(pool_name)

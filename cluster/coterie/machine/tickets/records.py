@@ -111,7 +111,7 @@ def _load_resources(
     for record in records:
         must(last < record.name, "resources are not in order of name")
         last = record.name
-        resource = resources.new(record.name)
+        resource = resources.ensure(record.name)
         resource.is_lock, resource.sweep = record.is_lock, record.sweep
         if record.deadline_ms != DISARMED:
             must(record.deadline_ms >= 0, "a sweep has a negative deadline")
@@ -150,7 +150,7 @@ def _load_tickets(
         must(name is None or name <= record.name, "resources are not in order of name")
         if name != record.name:
             name, order = record.name, 0
-            resource = resources.get(name) or resources.new(name)
+            resource = resources.ensure(name)
         must(order < record.order <= record.token, "tickets are not in order of issue")
         must(record.ticket not in resource.tickets, "a resource has two tickets of one name")
         must(not record.is_text or is_utf8(record.data), "the text of a ticket is not UTF-8")
@@ -223,7 +223,7 @@ def _load_places(
     for record in records:
         must(name is None or name <= record.name, "waiting claims are not in order of name")
         name = record.name
-        resource = resources.get(name) or resources.new(name)
+        resource = resources.ensure(name)
         place = ClaimQueueEntry(
             name, record.session, record.arrival, record.since_ms, record.ticket, record.another
         )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import ClassVar, NamedTuple, TypeAlias
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict
 
 from coterie.machine.deadlines import DISARMED
 from coterie.machine.parked import QueueEntry
@@ -152,44 +152,40 @@ class Resources:
     """All resources that have tickets or waiters.
 
     Attributes:
-        names: of all resources, sorted.
+        names: all resources by name, sorted.
         tickets, claims, waiters: their total numbers.
         data_bytes: total size of the data of all tickets.
     """
 
     def __init__(self) -> None:
-        self._by_name: dict[str, Resource] = {}
-        self.names = SortedList()
+        self.names: dict[str, Resource] = SortedDict()
         self.tickets = 0
         self.claims = 0
         self.waiters = 0
         self.data_bytes = 0
 
-    def __len__(self) -> int:
-        return len(self._by_name)
-
     def __getitem__(self, name: str) -> Resource:
-        return self._by_name[name]
+        return self.names[name]
 
     def __iter__(self) -> Iterator[tuple[str, Resource]]:
         """Iterate over names and resources, by name."""
-        return ((name, self._by_name[name]) for name in self.names)
+        return iter(self.names.items())
 
     def get(self, name: str) -> Resource | None:
         """Return the resource with this name, or None."""
-        return self._by_name.get(name)
+        return self.names.get(name)
 
-    def new(self, name: str) -> Resource:
-        """Create a resource; the caller adds a ticket or a claim."""
-        self._by_name[name] = resource = Resource(name)
-        self.names.add(name)
+    def ensure(self, name: str) -> Resource:
+        """Return a resource; create it if necessary. The caller adds a ticket or a claim."""
+        resource = self.names.get(name)
+        if resource is None:
+            resource = self.names[name] = Resource(name)
         return resource
 
-    def forget_if_empty(self, name: str, resource: Resource) -> None:
+    def forget_if_empty(self, resource: Resource) -> None:
         """Delete a resource without tickets and waiters, unless a sweep is scheduled."""
         if not resource.tickets and not resource.queue and not resource.is_swept:
-            del self._by_name[name]
-            self.names.remove(name)
+            del self.names[resource.name]
 
     def add(self, resource: Resource, ticket: Ticket) -> None:
         """Add a ticket that is newer than all others of its resource."""

@@ -74,7 +74,7 @@ class TicketStore(Primitive):
             self.resources.unclaim(resource, ticket)
             self._emit("revoked", name, ticket, claim.session, claim.token, by=by)
         self.resources.drop(resource, ticket)
-        self.resources.forget_if_empty(name, resource)
+        self.resources.forget_if_empty(resource)
         return None if claim is None else claim.session
 
     def _freed(self, name: str, resource: Resource, ticket: Ticket) -> None:

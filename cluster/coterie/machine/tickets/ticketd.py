@@ -50,7 +50,7 @@ class TicketdStore(TicketStore):
             return refusal
         core, name = self._core, command.name
         session = self._session(command.session)
-        resource = self.resources.get(name) or self.resources.new(name)
+        resource = self.resources.ensure(name)
         resource.is_lock = True
         ticket = resource.tickets.get(name)
         is_new = ticket is None
@@ -135,4 +135,4 @@ class TicketdStore(TicketStore):
         for ticket in orphans:
             self._drop(resource.name, resource, ticket, by=ticket.issuer)
         if not orphans:
-            self.resources.forget_if_empty(resource.name, resource)
+            self.resources.forget_if_empty(resource)

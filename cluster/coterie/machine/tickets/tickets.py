@@ -98,7 +98,7 @@ class Tickets(TicketdStore):
         session = self._session(command.session)
         if command.refresh:
             session.renew(core.now_ms)
-        resource = self.resources.get(name) or self.resources.new(name)
+        resource = self.resources.ensure(name)
         ticket = resource.tickets.get(command.ticket)
         taken_from = None
         is_new = ticket is None
@@ -167,7 +167,7 @@ class Tickets(TicketdStore):
             if resource is None:
                 if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
                     return refusal
-                resource = self.resources.new(name)
+                resource = self.resources.ensure(name)
             if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
                 return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
             place = ClaimQueueEntry(name, session.id, arrival, since_ms, wanted, command.another)
@@ -215,7 +215,7 @@ class Tickets(TicketdStore):
         """Remove a claim from the queue. It did not block others."""
         resource = self.resources[place.name]
         self.resources.exit(resource, place)
-        self.resources.forget_if_empty(place.name, resource)
+        self.resources.forget_if_empty(resource)
 
     def settle(self, name: str) -> None:
         """Grant the tickets that became free to waiting claims."""
@@ -247,7 +247,7 @@ class Tickets(TicketdStore):
 
     def places(self) -> Iterator[QueueEntry]:
         """Return all waiting claims by resource, in order of arrival."""
-        return (place for _, resource in self for place in resource.queue)
+        return (place for _, resource in self.resources for place in resource.queue)
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal of a claim for any ticket; None if the session would get one."""
@@ -318,10 +318,6 @@ class Tickets(TicketdStore):
         ]
         free = len(resource.free)
         return ResourceView(name, tickets, waiters, len(tickets), free, len(waiters))
-
-    def __iter__(self) -> Iterator[tuple[str, Resource]]:
-        """Iterate over names and resources, by name."""
-        return iter(self.resources)
 
     # Implementation. The methods `_refuse_…` return the refusal of a command, or None.
 
