@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import ClassVar
 
+from msgspec.structs import asdict
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -355,9 +356,7 @@ class Barriers(Primitive):
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
-            entry = BarrierQueueEntry(
-                record.name, record.session, record.arrival, record.since_ms, record.is_leaving
-            )
+            entry = BarrierQueueEntry(**asdict(record))
             barrier = self._by_name[record.name]
             queue = barrier.leaving if record.is_leaving else barrier.entering
             must(record.session not in queue, "a session waits twice at a barrier")

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from operator import attrgetter
+from typing import TypeVar
+
 from coterie.machine.parked import QueueEntry
 from coterie.machine.sessions import Owned, Session, Sessions
+
+R = TypeVar("R")
 
 
 class Restoring:
@@ -71,3 +77,18 @@ def must(condition: bool, otherwise: str) -> None:
     """
     if not condition:
         raise ValueError(f"invalid snapshot: {otherwise}")
+
+
+def in_order(records: Iterable[R], what: str, *fields: str) -> Iterator[R]:
+    """Iterate over records, and check that they are sorted by these fields, without duplicates.
+
+    Args:
+        what: name of the records in the error message.
+    """
+    key_of, last = attrgetter(*fields), None
+    for record in records:
+        key = key_of(record)
+        if last is not None and key <= last:
+            raise ValueError(f"invalid snapshot: {what} are not in order of {' and '.join(fields)}")
+        last = key
+        yield record

@@ -51,7 +51,7 @@ from coterie.machine.primitive import (
     Weighed,
     thing_in,
 )
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.restoring import Restoring, in_order, must
 
 KIND = "room"
 
@@ -396,11 +396,8 @@ class Rooms(Primitive):
             )
 
     def _load(self, records: Iterable[_RoomRecord], restoring: Restoring) -> None:
-        last = ""
         orders: dict[int, None] = {}
-        for record in records:
-            must(last < record.name, "rooms are not in order of name")
-            last = record.name
+        for record in in_order(records, "rooms", "name"):
             restoring.token(record.token)
             settings = (record.window_size, record.window_interval_ms, record.active_windows)
             must(min(settings) > 0, "a setting of a room is not positive")

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
 
+from msgspec.structs import asdict
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -57,7 +58,7 @@ from coterie.machine.primitive import (
     row_of,
     thing_in,
 )
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.restoring import Restoring, in_order, must
 from coterie.machine.sessions import Owned, Session
 
 KIND = "semaphore"
@@ -518,28 +519,18 @@ class Semaphores(Primitive):
             yield 1, [name, semaphore.limit]
 
     def _load_semaphores(self, records: Iterable[_SemaphoreRecord], restoring: Restoring) -> None:
-        name = None
-        for record in records:
-            must(name is None or name < record.name, "semaphores are not in order of name")
+        for record in in_order(records, "semaphores", "name"):
             must(record.limit >= 0, "a limit is below zero")
-            name = record.name
             self._by_name[record.name] = Semaphore(record.limit)
 
     def _dump_grants(self) -> Weighed:
         for name, semaphore in self._by_name.items():
             for token, grant in semaphore.holders.items():
-                yield (
-                    1,
-                    [name, grant.session, token, grant.units, grant.since_ms, grant.note],
-                )
+                yield 1, [name, grant.session, token, grant.units, grant.since_ms, grant.note]
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
-        name, newest = "", 0
-        for record in records:
-            must(name <= record.name, "grants are not in order of name")
-            must(name != record.name or newest < record.token, "tokens of a semaphore do not rise")
+        for record in in_order(records, "grants", "name", "token"):
             must(record.units > 0, "a grant has no units")
-            name, newest = record.name, record.token
             restoring.own(record.session, _owned(record.name, record.token), record.token)
             self._hold(
                 self._by_name[record.name],
@@ -548,22 +539,12 @@ class Semaphores(Primitive):
             )
 
     def _dump_places(self) -> Weighed:
-        for semaphore in self._by_name.values():
-            for _, _, place in semaphore.queue:
-                yield 1, _row_of_place(place)
+        return ((1, _row_of_place(place)) for place in self.places())
 
     def _load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
         for record in records:
             must(record.units > 0, "a place is for no units")
-            place = SemaphoreQueueEntry(
-                record.name,
-                record.session,
-                record.arrival,
-                record.since_ms,
-                record.units,
-                record.priority,
-                record.note,
-            )
+            place = SemaphoreQueueEntry(**asdict(record))
             semaphore = self._by_name[record.name]
             self._enter(semaphore, place, semaphore.rank(place.priority, place.arrival))
             restoring.stand(place)

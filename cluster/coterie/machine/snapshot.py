@@ -33,7 +33,7 @@ from coterie.machine.core import Core
 from coterie.machine.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.entry import RequestId
 from coterie.machine.parked import KeptPosition, Parked
-from coterie.machine.primitive import Record, Weighed, weight_of
+from coterie.machine.primitive import Record, Weighed, row_of, weight_of
 from coterie.machine.requests import Key, OriginOutcomes, size_of
 from coterie.machine.restoring import Restoring, must
 from coterie.machine.sessions import Session, token_of
@@ -127,6 +127,8 @@ class _KeyRecord(Record):
 
 R = TypeVar("R", bound=Record)
 
+_row_of_wait = row_of(_WaitRecord, arrival="place.arrival")
+
 
 def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[list[Any]]:
     """Return the rows of the state, each with at most a few hundred kB of values.
@@ -150,7 +152,7 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
     for kind, record_type, records in _tables(core, level):
         size = levels.size_at(record_type, level)
         if size < len(record_type.__struct_fields__):
-            records = _shortened(records, size)
+            records = ((weight, record[:size]) for weight, record in records)
         row: list[Any] = []
         weight = 0
         for record_weight, record in records:
@@ -164,11 +166,6 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
             total += len(row)
             yield [kind, row]
     yield ["end", total]
-
-
-def _shortened(records: Weighed, size: int) -> Weighed:
-    for weight, record in records:
-        yield weight, record[:size]
 
 
 def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighed]]:
@@ -216,16 +213,7 @@ def _parked(core: Core) -> Iterator[Parked]:
 
 def _waits(core: Core) -> Weighed:
     for parked in _parked(core):
-        yield (
-            1,
-            [
-                parked.place.arrival,
-                parked.order,
-                parked.deadline_ms,
-                parked.key,
-                parked.fingerprint,
-            ],
-        )
+        yield 1, _row_of_wait(parked)
 
 
 def _left(core: Core) -> Weighed:

@@ -15,7 +15,7 @@ Source: katexochen/sync (FIFO as a service), whose done timeout was often not st
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 
 from sortedcontainers import SortedDict
@@ -56,17 +56,11 @@ from coterie.machine.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNU
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.fifos.records import (
-    FifoRecord,
-    TicketRecord,
-    dump_fifos,
-    dump_tickets,
-    load_fifos,
-    load_tickets,
+    FifoRows,
 )
 from coterie.machine.fifos.turns import KIND, Fifo, FifoQueueEntry, FifoTicket, TicketTimer
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Primitive, Table, thing_in
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.primitive import Blocker, Check, Primitive, thing_in
 
 
 class Fifos(Primitive):
@@ -89,8 +83,8 @@ class Fifos(Primitive):
             ReturnTurn: self.return_turn,
         }
         self.timers = {
-            FIFO_ACCEPT: self._not_accepted,
-            FIFO_DONE: self._not_done,
+            FIFO_ACCEPT: self._timed_out,
+            FIFO_DONE: self._timed_out,
             FIFO_UNUSED: self._unused,
         }
         thing = thing_in(KIND, "fifo")
@@ -102,10 +96,7 @@ class Fifos(Primitive):
             FinishTurn: Check(thing, self._refuse_finish),
             LeaveFifo: Check(thing, self._refuse_leave),
         }
-        self.tables = (
-            Table("fifos", FifoRecord, lambda: dump_fifos(self), self._load_fifos),
-            Table("fifo tickets", TicketRecord, lambda: dump_tickets(self), self._load_tickets),
-        )
+        self.tables = FifoRows(core, self._by_name, self._tickets).tables()
 
     @property
     def tickets(self) -> int:
@@ -186,10 +177,7 @@ class Fifos(Primitive):
             return self._not_yet(ticket)
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        if ticket.place is None:
-            ticket.fifo.stand(ticket, core.next_arrival())
-            assert ticket.place is not None
-        return core.park(ticket.place, wait_ms)
+        return core.park(ticket.place or ticket.fifo.stand(ticket, core.next_arrival()), wait_ms)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
         """End a turn; the next ticket gets its turn in this step."""
@@ -392,21 +380,6 @@ class Fifos(Primitive):
 
     # Implementation.
 
-    def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
-        for fifo in load_fifos(self._core, records, restoring):
-            self._by_name[fifo.name] = fifo
-
-    def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
-        for ticket in load_tickets(self._core, self._by_name, records, restoring):
-            must(ticket.id not in self._tickets, "two tickets have the same id")
-            self._tickets[ticket.id] = ticket
-        for fifo in self:
-            is_watched = fifo.deadline_ms != DISARMED
-            must(
-                is_watched or fifo.is_kept or not fifo.unused_destroy_timeout_ms,
-                "an unused queue has no deadline",
-            )
-
     def _use(self, fifo: Fifo) -> None:
         """Restart the timer of an unused queue. Call this after the use, which may have stopped it."""
         is_armed = fifo.deadline_ms != DISARMED
@@ -421,7 +394,7 @@ class Fifos(Primitive):
         core = self._core
         ticket.state, ticket.since_ms, ticket.receivers = NOTIFIED, core.now_ms, 0
         ticket.token = core.tokens.next()
-        self._start(ticket, FIFO_ACCEPT, ticket.accept_timeout_ms)
+        ticket.start_timer(core.deadlines)
         core.events.append(_event("notified", ticket))
 
     def _accept(self, ticket: FifoTicket, receivers: int) -> TurnAccepted:
@@ -430,16 +403,9 @@ class Fifos(Primitive):
         self._stop(ticket)
         ticket.state, ticket.since_ms, ticket.receivers = ACCEPTED, core.now_ms, receivers
         ticket.token = core.tokens.next()
-        self._start(ticket, FIFO_DONE, ticket.done_timeout_ms)
+        ticket.start_timer(core.deadlines)
         core.events.append(_event("accepted", ticket))
         return TurnAccepted(ticket.fifo.name, ticket.id, ticket.token)
-
-    def _start(self, ticket: FifoTicket, kind: int, timeout_ms: int) -> None:
-        core = self._core
-        if timeout_ms:
-            ticket.timer = TicketTimer(core.now_ms + timeout_ms, ticket)
-            # Tokens are unique, so the order of timers is, too.
-            core.deadlines.arm(kind, ticket.token, ticket.timer)
 
     def _stop(self, ticket: FifoTicket) -> None:
         if ticket.timer is not None:
@@ -472,13 +438,9 @@ class Fifos(Primitive):
                 core.grant(place, gone)
         core.events.append(Event(why, KIND, fifo.name))
 
-    def _not_accepted(self, timer: TicketTimer) -> None:
-        timer.ticket.timer = None
-        self._remove(timer.ticket, "not_accepted")
-
-    def _not_done(self, timer: TicketTimer) -> None:
-        timer.ticket.timer = None
-        self._remove(timer.ticket, "not_done")
+    def _timed_out(self, timer: TicketTimer) -> None:
+        ticket = timer.ticket
+        self._remove(ticket, "not_done" if ticket.state == ACCEPTED else "not_accepted")
 
     def _unused(self, fifo: Fifo) -> None:
         # Otherwise, `_use` starts the timer again when the queue is no longer in use.

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.core import Core
-from coterie.machine.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
+from coterie.machine.deadlines import DISARMED, FIFO_UNUSED
 from coterie.machine.fifos.holds import Holds
-from coterie.machine.fifos.turns import Fifo, FifoTicket, TicketTimer
-from coterie.machine.primitive import Record, Weighed
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.fifos.turns import Fifo, FifoTicket
+from coterie.machine.primitive import Record, Table, Weighed, row_of
+from coterie.machine.restoring import Restoring, in_order, must
 
 # Use the same strings as everywhere, so that comparisons are fast.
 _STATES: Final[Mapping[str, TurnState]] = {state: state for state in (WAITING, NOTIFIED, ACCEPTED)}
@@ -53,78 +54,62 @@ class TicketRecord(Record):
     arrival: int
 
 
-def dump_fifos(fifos: Iterable[Fifo]) -> Weighed:
-    """Yield the records of all queues, by name."""
-    for fifo in fifos:
-        holds = fifo.holds
-        yield (
-            2,
-            [
-                fifo.name,
-                fifo.number,
-                *fifo.settings,
-                fifo.deadline_ms,
-                holds.count,
-                holds.scaled,
-                list(holds.recent),
-                fifo.drops_tickets,
-            ],
-        )
+_row_of_fifo = row_of(FifoRecord, holds="holds.count", scaled="holds.scaled", recent="holds.recent")
 
 
-def load_fifos(core: Core, records: Iterable[FifoRecord], restoring: Restoring) -> Iterator[Fifo]:
-    """Yield the queues of a snapshot.
+@dataclass
+class FifoRows:
+    """Dumps and loads all queues, by name, and their tickets, by id."""
 
-    Raises:
-        ValueError: the snapshot is not valid.
-    """
-    last = ""
-    numbers: dict[int, None] = {}
-    for record in records:
-        must(last < record.name, "fifos are not in order of name")
-        last = record.name
-        restoring.token(record.number)
-        must(record.number not in numbers, "two fifos have the same number")
-        numbers[record.number] = None
-        settings = (
-            record.wait_timeout_ms,
-            record.accept_timeout_ms,
-            record.done_timeout_ms,
-            record.unused_destroy_timeout_ms,
-            record.allow_overrides,
+    core: Core
+    fifos: dict[str, Fifo]
+    tickets: dict[str, FifoTicket]
+
+    def tables(self) -> tuple[Table, ...]:
+        """Return the tables of FIFO queues in a snapshot."""
+        return (
+            Table("fifos", FifoRecord, self._dump_fifos, self._load_fifos),
+            Table("fifo tickets", TicketRecord, self._dump_tickets, self._load_tickets),
         )
-        must(min(settings) >= 0, "a timeout of a fifo is negative")
-        kept = min(record.holds, limits.HOLDS_KEPT_MAX)
-        must(
-            record.holds >= 0
-            and len(record.recent) == kept
-            and min(record.recent, default=0) >= 0
-            and record.scaled >= 0,
-            "the hold times of a fifo are not valid",
-        )
-        fifo = Fifo(record.name, record.number, *settings, record.drops_tickets, record.deadline_ms)
-        fifo.holds = Holds(record.holds, record.scaled, tuple(record.recent))
-        if record.unused_destroy_timeout_ms:
-            # `Fifos` checks later whether a queue in use has no deadline.
-            must(
-                record.deadline_ms >= 0 or record.deadline_ms == DISARMED,
-                "a fifo has a negative deadline",
+
+    def _dump_fifos(self) -> Weighed:
+        for fifo in self.fifos.values():
+            yield 2, _row_of_fifo(fifo)
+
+    def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
+        numbers: set[int] = set()
+        for record in in_order(records, "fifos", "name"):
+            restoring.token(record.number)
+            must(record.number not in numbers, "two fifos have the same number")
+            numbers.add(record.number)
+            fifo = self.fifos[record.name] = Fifo(
+                record.name,
+                record.number,
+                record.wait_timeout_ms,
+                record.accept_timeout_ms,
+                record.done_timeout_ms,
+                record.unused_destroy_timeout_ms,
+                record.allow_overrides,
+                record.drops_tickets,
+                record.deadline_ms,
+                holds=Holds(record.holds, record.scaled, tuple(record.recent)),
             )
-            if record.deadline_ms != DISARMED:
-                core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
-        else:
-            must(record.deadline_ms == DISARMED, "a fifo has a deadline, but no timeout")
-        yield fifo
+            must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
+            must(
+                min(record.holds, record.scaled, *record.recent) >= 0
+                and len(record.recent) == min(record.holds, limits.HOLDS_KEPT_MAX),
+                "the hold times of a fifo are not valid",
+            )
+            if fifo.deadline_ms != DISARMED:
+                must(fifo.unused_destroy_timeout_ms > 0, "a fifo has a deadline, but no timeout")
+                must(fifo.deadline_ms >= 0, "a fifo has a negative deadline")
+                self.core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
 
-
-def dump_tickets(fifos: Iterable[Fifo]) -> Weighed:
-    """Yield the records of all tickets, by queue and position."""
-    for fifo in fifos:
-        for ticket in fifo.tickets():
-            timer, place = ticket.timer, ticket.place
-            yield (
-                1,
-                [
+    def _dump_tickets(self) -> Weighed:
+        for fifo in self.fifos.values():
+            for ticket in fifo.tickets():
+                timer, place = ticket.timer, ticket.place
+                row = [
                     fifo.name,
                     ticket.id,
                     ticket.number,
@@ -138,82 +123,59 @@ def dump_tickets(fifos: Iterable[Fifo]) -> Weighed:
                     DISARMED if timer is None else timer.deadline_ms,
                     ticket.receivers,
                     0 if place is None else place.arrival,
-                ],
+                ]
+                yield 1, row
+
+    def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
+        tokens: set[int] = set()
+        lines: dict[str, list[FifoTicket]] = {}
+        for record in in_order(records, "tickets", "name", "number"):
+            restoring.token(record.number)
+            fifo, is_head = self.fifos[record.name], record.name not in lines
+            timeouts_ms = (record.wait_timeout_ms, record.accept_timeout_ms, record.done_timeout_ms)
+            must(min(timeouts_ms) >= 0, "a timeout of a ticket is negative")
+            must(
+                0 <= record.taken_ms <= record.since_ms,
+                "the state of a ticket is older than the ticket",
             )
-
-
-def load_tickets(
-    core: Core, fifos: Mapping[str, Fifo], records: Iterable[TicketRecord], restoring: Restoring
-) -> Iterator[FifoTicket]:
-    """Yield the tickets of a snapshot, and add them to their queues.
-
-    Raises:
-        ValueError, KeyError: the snapshot is not valid.
-    """
-    name, last = "", 0
-    tokens: dict[int, None] = {}
-    lines: dict[str, list[FifoTicket]] = {}
-    for record in records:
-        must(name <= record.name, "tickets are not in order of their fifos")
-        is_head = name != record.name
-        last = 0 if is_head else last
-        must(last < record.number, "tickets of a fifo are not in order")
-        restoring.token(record.number)
-        name, last = record.name, record.number
-        timeouts_ms = (
-            record.wait_timeout_ms,
-            record.accept_timeout_ms,
-            record.done_timeout_ms,
-        )
-        must(min(timeouts_ms) >= 0, "a timeout of a ticket is negative")
-        must(
-            0 <= record.taken_ms <= record.since_ms,
-            "the state of a ticket is older than the ticket",
-        )
-        fifo = fifos[record.name]
-        must(record.state in _STATES, "a ticket has an unknown state")
-        ticket = FifoTicket(
-            fifo,
-            record.ticket,
-            record.number,
-            record.taken_ms,
-            record.since_ms,
-            *timeouts_ms,
-            _STATES[record.state],
-            record.token,
-            receivers=record.receivers,
-        )
-        must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
-        must(
-            (ticket.receivers > 0) == (ticket.state == ACCEPTED),
-            "an accepted turn has no receivers",
-        )
-        must(ticket.receivers >= 0, "a turn has a negative number of receivers")
-        if is_head:
-            must(record.arrival == 0, "a request waits for a turn that has come")
-            must(record.number < record.token, "a turn is older than its ticket")
-            restoring.token(record.token)
-            must(record.token not in tokens, "two turns have the same token")
-            tokens[record.token] = None
-            _load_timer(core, ticket, record.deadline_ms)
-        else:
-            must((record.token, record.deadline_ms) == (0, DISARMED), "a waiting ticket has a turn")
-        lines.setdefault(name, []).append(ticket)
-        if record.arrival:
-            restoring.stand(fifo.stand(ticket, record.arrival))
-        yield ticket
-    for name, line in lines.items():
-        fifos[name].fill(line)
-
-
-def _load_timer(core: Core, ticket: FifoTicket, deadline_ms: int) -> None:
-    is_accepted = ticket.state == ACCEPTED
-    timeout_ms = ticket.done_timeout_ms if is_accepted else ticket.accept_timeout_ms
-    must(
-        deadline_ms == (ticket.since_ms + timeout_ms if timeout_ms else DISARMED),
-        "a turn has a wrong deadline",
-    )
-    if timeout_ms:
-        kind = FIFO_DONE if is_accepted else FIFO_ACCEPT
-        ticket.timer = TicketTimer(deadline_ms, ticket)
-        core.deadlines.arm(kind, ticket.token, ticket.timer)
+            must(record.state in _STATES, "a ticket has an unknown state")
+            must(record.ticket not in self.tickets, "two tickets have the same id")
+            ticket = self.tickets[record.ticket] = FifoTicket(
+                fifo,
+                record.ticket,
+                record.number,
+                record.taken_ms,
+                record.since_ms,
+                *timeouts_ms,
+                _STATES[record.state],
+                record.token,
+                receivers=record.receivers,
+            )
+            must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
+            must(
+                (ticket.receivers > 0) == (ticket.state == ACCEPTED),
+                "an accepted turn has no receivers",
+            )
+            must(ticket.receivers >= 0, "a turn has a negative number of receivers")
+            if is_head:
+                must(record.arrival == 0, "a request waits for a turn that has come")
+                must(record.number < record.token, "a turn is older than its ticket")
+                restoring.token(record.token)
+                must(record.token not in tokens, "two turns have the same token")
+                tokens.add(record.token)
+                ticket.start_timer(self.core.deadlines)
+                deadline_ms = DISARMED if ticket.timer is None else ticket.timer.deadline_ms
+                must(record.deadline_ms == deadline_ms, "a turn has a wrong deadline")
+            else:
+                has_turn = (record.token, record.deadline_ms) != (0, DISARMED)
+                must(not has_turn, "a waiting ticket has a turn")
+            lines.setdefault(record.name, []).append(ticket)
+            if record.arrival:
+                restoring.stand(fifo.stand(ticket, record.arrival))
+        for name, line in lines.items():
+            self.fifos[name].fill(line)
+        for fifo in self.fifos.values():
+            must(
+                fifo.deadline_ms != DISARMED or fifo.is_kept or not fifo.unused_destroy_timeout_ms,
+                "an unused queue has no deadline",
+            )

@@ -9,8 +9,8 @@ from typing import ClassVar, Final
 
 from sortedcontainers import SortedKeyList
 
-from coterie.api.fifos import WAITING, TurnState
-from coterie.machine.deadlines import DISARMED
+from coterie.api.fifos import ACCEPTED, WAITING, TurnState
+from coterie.machine.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, Deadlines
 from coterie.machine.fifos.holds import Holds
 from coterie.machine.parked import QueueEntry
 
@@ -51,6 +51,15 @@ class FifoTicket:
     timer: TicketTimer | None = None
     receivers: int = 0
     place: FifoQueueEntry | None = None
+
+    def start_timer(self, deadlines: Deadlines) -> None:
+        """Start the timer of a turn that is notified or accepted, if it has a timeout."""
+        is_accepted = self.state == ACCEPTED
+        timeout_ms = self.done_timeout_ms if is_accepted else self.accept_timeout_ms
+        if timeout_ms:
+            self.timer = TicketTimer(self.since_ms + timeout_ms, self)
+            # Tokens are unique, so the order of timers is, too.
+            deadlines.arm(FIFO_DONE if is_accepted else FIFO_ACCEPT, self.token, self.timer)
 
 
 @dataclass(slots=True, eq=False)

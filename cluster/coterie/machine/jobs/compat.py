@@ -19,7 +19,7 @@ from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.jobs.tubes import ID_BITS, KIND, READY, Job, Tube
 from coterie.machine.primitive import Record, Table, Weighed
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.restoring import Restoring, in_order
 from coterie.machine.sessions import Owned
 
 # Added to due times, which may be negative, so that all are positive.
@@ -130,10 +130,7 @@ class KeptTubes:
         return ((1, record) for record in sorted(kept))
 
     def _load(self, records: Iterable[_KeptRecord], restoring: Restoring) -> None:
-        last = 0
-        for record in records:
-            must(last < record.token, "tokens of kept tubes do not rise")
-            last = record.token
+        for record in in_order(records, "kept tubes", "token"):
             restoring.own(record.session, _kept(record.tube), record.token)
             self._add(self._tubes[record.tube], record.session, record.token)
 

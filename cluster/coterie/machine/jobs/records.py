@@ -29,7 +29,7 @@ from coterie.machine.jobs.tubes import (
     TubeQueueEntry,
 )
 from coterie.machine.primitive import Record, Table, Weighed, row_of, weight_of
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.restoring import Restoring, in_order, must
 
 if TYPE_CHECKING:
     from coterie.machine.jobs.store import JobStore
@@ -93,6 +93,7 @@ class _PlaceRecord(Record):
     hold_ms: int | None
 
 
+_row_of_hold = row_of(_HoldRecord)
 _row_of_place = row_of(_PlaceRecord, tubes="names")
 
 
@@ -115,20 +116,14 @@ class _Records:
 
     def dump_counters(self) -> Weighed:
         store = self._store
-        counts = [store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped]
-        yield 1, counts
+        yield 1, [store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped]
 
     def load_counters(self, records: Iterable[_CountersRecord], _: Restoring) -> None:
-        store, count = self._store, 0
-        for record in records:
-            must(min(record.last_id, record.tubes_made) >= 0, "a counter is below zero")
-            must(min(record.burials, record.timeouts) >= 0, "a counter is below zero")
-            store.last_id, store.tubes_made = record.last_id, record.tubes_made
-            store.burials, store.timeouts = record.burials, record.timeouts
-            must(0 <= record.skipped <= record.last_id, "more ids were skipped than exist")
-            store.skipped = record.skipped
-            count += 1
-        must(count == 1, "there must be one record with counters of jobs")
+        store, found = self._store, [astuple(record) for record in records]
+        must(len(found) == 1, "there must be one record with counters of jobs")
+        must(min(found[0]) >= 0, "a counter is below zero")
+        store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped = found[0]
+        must(store.skipped <= store.last_id, "more ids were skipped than exist")
 
     def dump_tubes(self) -> Weighed:
         for name, tube in self._store.tubes.items():
@@ -137,12 +132,11 @@ class _Records:
             yield 1, [name, tube.number, tube.total, tube.deletes, tube.pauses, *paused]
 
     def load_tubes(self, records: Iterable[_TubeRecord], _: Restoring) -> None:
-        store, last, numbers = self._store, "", dict[int, str]()
-        for record in records:
-            must(last < record.name, "tubes are not in order of name")
+        store, numbers = self._store, set[int]()
+        for record in in_order(records, "tubes", "name"):
             must(0 < record.number <= store.tubes_made, "a tube was never made")
             must(record.number not in numbers, "two tubes have one number")
-            last = numbers[record.number] = record.name
+            numbers.add(record.number)
             tube = store.tubes[record.name] = Tube(
                 record.name, record.number, store.jobs, record.total, record.deletes, record.pauses
             )
@@ -178,10 +172,9 @@ class _Records:
             )
 
     def load_jobs(self, records: Iterable[_JobRecord], _: Restoring) -> None:
-        store, last = self._store, 0
-        burials = dict[int, None]()
-        for record in records:
-            must(last < record.id <= store.last_id, "ids of jobs do not rise")
+        store, burials = self._store, set[int]()
+        for record in in_order(records, "jobs", "id"):
+            must(0 < record.id <= store.last_id, "the id of a job was never assigned")
             must(READY <= record.state <= BURIED, "a job is in no state")
             must(record.ttr_ms >= limits.JOB_TTR_MS_MIN, "a job has no TTR")
             has_due = record.due_ms >= -limits.JOB_LENGTH_MS_MAX
@@ -194,7 +187,6 @@ class _Records:
                 record.at_ms is None or record.state == DELAYED,
                 "a job that is not delayed has a date",
             )
-            last = record.id
             tube = store.tubes[record.tube]
             kind = Job if record.due_ms == NOT_BY_DUE else compat.DueJob
             job = kind(
@@ -226,7 +218,7 @@ class _Records:
             elif job.state == BURIED:
                 must(record.rank <= store.burials, "a job was never buried")
                 must(record.rank not in burials, "two jobs have the same burial number")
-                burials[record.rank] = None
+                burials.add(record.rank)
                 job.stand_buried(record.rank)
         standing = (job for job in store.jobs.values() if job.state != RESERVED)
         store.step_in_all(standing)
@@ -237,17 +229,13 @@ class _Records:
         tubes = self._store.tubes.values()
         reserved = [job for tube in tubes for job in tube.lines[RESERVED].after(None, None)]
         for job in sorted(reserved, key=attrgetter("rank")):
-            assert job.hold is not None
-            hold = job.hold
-            yield 1, [hold.token, hold.job, hold.session, hold.since_ms, hold.deadline_ms]
+            yield 1, _row_of_hold(job.hold)
 
     def load_holds(self, records: Iterable[_HoldRecord], restoring: Restoring) -> None:
-        store, last = self._store, 0
+        store = self._store
         reserved: list[Job] = []
-        for record in records:
-            must(last < record.token, "tokens of reservations do not rise")
+        for record in in_order(records, "reservations", "token"):
             must(record.deadline_ms >= 0, "a reservation has no end")
-            last = record.token
             job = store.jobs[record.job]
             must(job.state == RESERVED, "a job that is not reserved has a reservation")
             must(job.hold is None, "a job is reserved twice")
@@ -277,10 +265,7 @@ class _Records:
         for record in records:
             must(record.tubes != (), "a queue entry has no tube")
             must(last < (record.tubes[0], record.arrival), "places are not in order")
-            must(
-                len(dict.fromkeys(record.tubes)) == len(record.tubes),
-                "a queue entry names a tube twice",
-            )
+            must(len(set(record.tubes)) == len(record.tubes), "a queue entry names a tube twice")
             must(record.limit > 0, "a waiter wants no jobs")
             must(
                 record.hold_ms is None or record.hold_ms > 0,

@@ -19,6 +19,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import ClassVar
 
+from msgspec.structs import asdict
+
 from coterie.api import limits
 from coterie.api.base import Outcome, QueueFull, Refusal
 from coterie.api.locks import (
@@ -423,15 +425,7 @@ class Locks(Primitive):
     def _load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
         holders: dict[str, dict[str, LockGrant]] = {}
         for record in records:
-            place = LockQueueEntry(
-                record.name,
-                record.session,
-                record.arrival,
-                record.since_ms,
-                record.shared,
-                record.priority,
-                record.note,
-            )
+            place = LockQueueEntry(**asdict(record))
             lock = self._by_name[record.name]
             must(
                 lock.places is None or record.session not in lock.places,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from operator import attrgetter
 from typing import TYPE_CHECKING, ClassVar
 
 from coterie.api.failures import LastError
@@ -10,7 +11,7 @@ from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun,
 from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY
 from coterie.machine.primitive import Record, Table, Weighed, row_of, weight_of
-from coterie.machine.restoring import Restoring, must
+from coterie.machine.restoring import Restoring, in_order, must
 from coterie.machine.tasks.pools import KIND, Pool, Run, Task, TaskTiming, Worker, WorkerQueueEntry
 from coterie.machine.tasks.stopping import Stop
 
@@ -123,11 +124,8 @@ class _Rows:
             yield 1, [pool.name, pool.cap, pool.give_back, pool.last_number]
 
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
-        last = None
-        for record in records:
-            must(last is None or last < record.name, "pools are not in order of name")
+        for record in in_order(records, "pools", "name"):
             must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
-            last = record.name
             self._pools[record.name] = Pool(
                 record.name, record.cap, record.give_back, record.last_number
             )
@@ -137,24 +135,12 @@ class _Rows:
             for worker in pool.workers.values():
                 only = None if worker.only is None else list(worker.only)
                 weight = weight_of(0 if only is None else sum(len(id) for id in only))
-                yield (
-                    weight,
-                    [
-                        pool.name,
-                        worker.session,
-                        worker.token,
-                        worker.since_ms,
-                        worker.limit,
-                        only,
-                    ],
-                )
+                row = [pool.name, worker.session, worker.token, worker.since_ms, worker.limit, only]
+                yield weight, row
 
     def load_workers(self, records: Iterable[_WorkerRecord], restoring: Restoring) -> None:
-        last = ("", 0)
-        for record in records:
+        for record in in_order(records, "workers", "pool", "token"):
             pool = self._pools[record.pool]
-            must(last < (record.pool, record.token), "workers are not in order")
-            last = (record.pool, record.token)
             must(record.session not in pool.workers, "a session works in a pool twice")
             restoring.own(record.session, (KIND, pool.name, ""), record.token)
             worker = Worker(record.session, record.token, record.since_ms, record.limit)
@@ -172,10 +158,7 @@ class _Rows:
                 yield weight_of(size), _row_of_task(task)
 
     def load_tasks(self, records: Iterable[_TaskRecord], restoring: Restoring) -> None:
-        last = ("", "")
-        for record in records:
-            must(last < (record.pool, record.id), "tasks are not in order")
-            last = (record.pool, record.id)
+        for record in in_order(records, "tasks", "pool", "id"):
             pool = self._pools[record.pool]
             pool.tasks[record.id] = Task(
                 pool,
@@ -220,13 +203,10 @@ class _Rows:
                     )
 
     def load_timings(self, records: Iterable[_TimingRecord], restoring: Restoring) -> None:
-        last = ("", "")
         revisions: set[int] = set()
-        for record in records:
-            must(last < (record.pool, record.id), "timings are not in order")
-            last = (record.pool, record.id)
+        for record in in_order(records, "timings", "pool", "id"):
             restoring.token(record.revision)
-            must(record.revision not in revisions, "two questions have one revision")
+            must(record.revision not in revisions, "two schedules have the same revision")
             revisions.add(record.revision)
             task = self._pools[record.pool].tasks[record.id]
             timing = task.timing = TaskTiming(
@@ -243,7 +223,10 @@ class _Rows:
                 record.skipped,
                 record.missed,
             )
-            must((record.slot_ms is None) == (record.due_ms is None), "half a slot")
+            must(
+                (record.slot_ms is None) == (record.due_ms is None),
+                "a slot has only one of its times",
+            )
             if record.slot_ms is not None and record.due_ms is not None:
                 must(not (record.paused or record.is_over), "a schedule at rest has a slot")
                 must(
@@ -259,11 +242,8 @@ class _Rows:
                 yield 1, _row_of_run(run)
 
     def load_runs(self, records: Iterable[_RunRecord], restoring: Restoring) -> None:
-        last = ("", 0)
         held: list[Run] = []
-        for record in records:
-            must(last < (record.pool, record.number), "runs are not in order")
-            last = (record.pool, record.number)
+        for record in in_order(records, "runs", "pool", "number"):
             pool = self._pools[record.pool]
             must(record.number <= pool.last_number, "a run's number was never given")
             task = pool.tasks[record.id]
@@ -294,7 +274,7 @@ class _Rows:
                 run.session, run.token = record.session, record.token
                 run.since_ms = record.since_ms
                 held.append(run)
-        for run in sorted(held, key=_by_token):
+        for run in sorted(held, key=attrgetter("token")):
             assert run.session is not None
             worker = run.task.pool.workers[run.session]
             must(worker.token < run.token, "a grant is older than its worker")
@@ -326,10 +306,7 @@ class _Rows:
                 yield 1, [pool.name, place.session, place.arrival, place.since_ms]
 
     def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
-        last = ("", 0)
-        for record in records:
-            must(last < (record.pool, record.arrival), "places are not in order")
-            last = (record.pool, record.arrival)
+        for record in in_order(records, "places", "pool", "arrival"):
             pool = self._pools[record.pool]
             worker = pool.workers[record.session]
             must(record.session not in pool.places, "a session waits for a pool twice")
@@ -351,7 +328,3 @@ def _check(task: Task) -> None:
             "a slot is buffered although no run is in progress",
         )
         must(SKIP <= timing.schedule.overlap <= ALLOW, "unknown overlap rule")
-
-
-def _by_token(run: Run) -> int:
-    return run.token

@@ -128,6 +128,13 @@ class Resource:
         """Return whether a ticket can be claimed while it has no claim."""
         return not self.is_lock and not ticket.is_orphan
 
+    def free_for(self, wanted: str | None) -> Ticket | None:
+        """Return the ticket that a claim for this one, or for any, can get now."""
+        if wanted is None:
+            return self.free[0] if self.free else None
+        named = self.tickets.get(wanted)
+        return named if named and named.claim is None and self.can_be_free(named) else None
+
     def own(self, session: str) -> Ticket | None:
         """Return the ticket that a session has held longest, except orphaned ones."""
         held = self.by_session.get(session, ())

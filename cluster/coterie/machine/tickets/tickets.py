@@ -399,20 +399,16 @@ class Tickets(TicketdStore):
             return core.no_room(session)
         if resource.is_lock:
             return WrongKind(name, True)
-        named = None if wanted is None else resource.tickets.get(wanted)
-        held = named
         if wanted is None:
             held = None if command.another else resource.own(session.id)
+        else:
+            held = resource.tickets.get(wanted)
         if held is not None and held.claim is not None and held.claim.session == session.id:
             return _claimed(name, held, held.claim)
         has_place = not command.another and (session.id, wanted) in resource.shared
         if not has_place and (refusal := core.no_room(session)) is not None:
             return refusal
-        if wanted is None:
-            return resource.free[0] if resource.free else None
-        if named is None or named.claim is not None or not resource.can_be_free(named):
-            return None
-        return named
+        return resource.free_for(wanted)
 
     def _formers(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:
         """Return the previous issuers to which a ticket can return after this session."""
