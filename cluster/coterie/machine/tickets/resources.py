@@ -105,7 +105,7 @@ class Resource:
         shared: entries that repeated claims share, by session and requested ticket.
     """
 
-    name: str = ""
+    name: str
     is_lock: bool = False
     deadline_ms: int = DISARMED
     sweep: int = 0
@@ -134,6 +134,12 @@ class Resource:
             return self.free[0] if self.free else None
         named = self.tickets.get(wanted)
         return named if named and named.claim is None and self.can_be_free(named) else None
+
+    def withdraw(self, ticket: Ticket) -> None:
+        """Remove a ticket from the free ones, if it is there."""
+        remove(self.free, ticket)
+        if self.freed:
+            remove(self.freed, ticket)
 
     def own(self, session: str) -> Ticket | None:
         """Return the ticket that a session has held longest, except orphaned ones."""
@@ -204,24 +210,18 @@ class Resources:
 
     def drop(self, resource: Resource, ticket: Ticket) -> None:
         """Remove a ticket without a claim."""
-        remove(resource.free, ticket)
-        if resource.freed:
-            remove(resource.freed, ticket)
+        resource.withdraw(ticket)
         del resource.tickets[ticket.name]
         resource.orphans.pop(ticket.name, None)
         self.tickets -= 1
         self.data_bytes -= size(ticket.data) + sizes(ticket.formers)
 
-    def change(self, ticket: Ticket, data: bytes | None, is_text: bool | None) -> None:
-        """Change the data of a ticket."""
-        self.data_bytes += size(data) - size(ticket.data)
-        ticket.data, ticket.is_text = data, is_text
-
-    def remember(self, ticket: Ticket, formers: tuple[Offer, ...]) -> None:
-        """Set the previous issues of a ticket."""
-        self.data_bytes -= sizes(ticket.formers)
-        ticket.formers = formers
-        self.data_bytes += sizes(ticket.formers)
+    def change(
+        self, ticket: Ticket, data: bytes | None, is_text: bool | None, formers: tuple[Offer, ...]
+    ) -> None:
+        """Change the data of a ticket, and its previous issues."""
+        self.data_bytes += size(data) + sizes(formers) - size(ticket.data) - sizes(ticket.formers)
+        ticket.data, ticket.is_text, ticket.formers = data, is_text, formers
 
     def hold(self, resource: Resource, ticket: Ticket, claim: Claim) -> None:
         """Add a claim that is newer than all others of the resource."""

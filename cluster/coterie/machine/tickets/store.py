@@ -40,56 +40,78 @@ class TicketStore(Primitive):
             return ResourceNotFound(name)
         return resource.tickets.get(ticket) or TicketNotFound(name, ticket)
 
-    def _take_over(self, name: str, resource: Resource, ticket: Ticket, session: Session) -> None:
-        core, issued = self._core, owned(name, ISSUED, ticket)
+    def _create(
+        self,
+        resource: Resource,
+        name: str,
+        session: Session,
+        data: bytes | None,
+        is_text: bool | None,
+    ) -> Ticket:
+        """Issue a new ticket."""
+        token = self._core.tokens.next()
+        ticket = Ticket(name, token, session.id, token, self._core.now_ms, data, is_text)
+        self.resources.add(resource, ticket)
+        self._freed(resource, ticket)
+        session.took(owned(resource, ISSUED, ticket), token)
+        self._emit("issued", resource, ticket, session.id, token)
+        return ticket
+
+    def _take_over(self, resource: Resource, ticket: Ticket, session: Session) -> None:
+        """Issue a ticket of another session, or an orphaned one."""
         if ticket.is_orphan:
             ticket.is_orphan = False
             del resource.orphans[ticket.name]
             if ticket.claim is None:
-                self._freed(name, resource, ticket)
+                self._freed(resource, ticket)
         else:
             issuer = self._session(ticket.issuer)
-            issuer.lost(issued)
-            self._emit("lost", name, ticket, issuer.id, ticket.token, by=session.id)
-        ticket.issuer, ticket.token, ticket.since_ms = session.id, core.tokens.next(), core.now_ms
-        session.took(issued, ticket.token)
-        self._emit("issued", name, ticket, session.id, ticket.token)
+            issuer.lost(owned(resource, ISSUED, ticket))
+            self._emit("lost", resource, ticket, issuer.id, ticket.token, by=session.id)
+        self._assign(resource, ticket, session, "issued")
 
-    def _revoke(self, name: str, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
+    def _assign(self, resource: Resource, ticket: Ticket, session: Session, what: str) -> None:
+        """Make a session the issuer of a ticket, under a new token."""
+        core = self._core
+        ticket.issuer, ticket.token, ticket.since_ms = session.id, core.tokens.next(), core.now_ms
+        session.took(owned(resource, ISSUED, ticket), ticket.token)
+        self._emit(what, resource, ticket, session.id, ticket.token)
+
+    def _revoke(self, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
         """Revoke a ticket; its issuer and its claimant lose it."""
         if not ticket.is_orphan:
             issuer = self._session(ticket.issuer)
-            issuer.lost(owned(name, ISSUED, ticket))
-            self._emit("revoked", name, ticket, issuer.id, ticket.token, by=by.id)
-        claimant = self._drop(name, resource, ticket, by=by.id)
-        return TicketRevoked(name, ticket.name, claimant)
+            issuer.lost(owned(resource, ISSUED, ticket))
+            self._emit("revoked", resource, ticket, issuer.id, ticket.token, by=by.id)
+        claimant = self._drop(resource, ticket, by=by.id)
+        return TicketRevoked(resource.name, ticket.name, claimant)
 
-    def _drop(self, name: str, resource: Resource, ticket: Ticket, *, by: str) -> str | None:
+    def _drop(self, resource: Resource, ticket: Ticket, *, by: str) -> str | None:
         """Delete a ticket that its issuer has already lost; return the session of its claimant."""
         claim = ticket.claim
         if claim is not None:
             claimant = self._core.sessions.owner(claim.session)
             if claimant is not None:
-                claimant.lost(owned(name, CLAIMED, ticket))
+                claimant.lost(owned(resource, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)
-            self._emit("revoked", name, ticket, claim.session, claim.token, by=by)
+            self._emit("revoked", resource, ticket, claim.session, claim.token, by=by)
         self.resources.drop(resource, ticket)
         self.resources.forget_if_empty(resource)
         return None if claim is None else claim.session
 
-    def _freed(self, name: str, resource: Resource, ticket: Ticket) -> None:
+    def _freed(self, resource: Resource, ticket: Ticket) -> None:
         """Mark a ticket as free, if it can be claimed, and schedule `settle` if claims wait."""
         if not resource.can_be_free(ticket):
             return
         insort(resource.free, ticket, key=by_order)
         if resource.queue:
             insort(resource.freed, ticket, key=by_order)
-            self._core.unsettle(KIND, name)
+            self._core.unsettle(KIND, resource.name)
 
     def _emit(
         self,
         what: str,
-        name: str,
+        resource: Resource,
         ticket: Ticket,
         session: str,
         token: int,
@@ -99,12 +121,12 @@ class TicketStore(Primitive):
         more: tuple[tuple[str, Any], ...] = (("ticket", ticket.name),)
         if by is not None:
             more = (*more, ("by", by))
-        self._core.events.append(Event(what, KIND, name, session, token, more))
+        self._core.events.append(Event(what, KIND, resource.name, session, token, more))
 
 
 thing = thing_in(KIND, "name")
 
 
-def owned(name: str, what: str, ticket: Ticket) -> Owned:
+def owned(resource: Resource, what: str, ticket: Ticket) -> Owned:
     """Return what a session owns; it can both issue and claim a ticket."""
-    return KIND, name, what + ticket.name
+    return KIND, resource.name, what + ticket.name

@@ -3,6 +3,9 @@
 What such a session leaves when it is closed (orphaned tickets, resources without tickets) stays until
 the next sweep. A ticket that was taken over from it does not return. And a resource can be a lock: the
 first command decides whether it is a lock or has tickets, until it is deleted.
+
+Two `internal` fields are plain options of native commands: `refresh` also renews the session, and
+`anybody` skips the check of the issuer.
 Source: ticketd (turbosquid).
 """
 
@@ -25,8 +28,8 @@ from coterie.machine.deadlines import RESOURCE_SWEPT
 from coterie.machine.entry import RequestId
 from coterie.machine.primitive import Check
 from coterie.machine.sessions import Session, next_sweep
-from coterie.machine.tickets.resources import ISSUED, Resource, Ticket, by_order, remove
-from coterie.machine.tickets.store import TicketStore, owned, thing
+from coterie.machine.tickets.resources import Resource, Ticket, by_order
+from coterie.machine.tickets.store import TicketStore, thing
 
 
 class TicketdStore(TicketStore):
@@ -48,20 +51,15 @@ class TicketdStore(TicketStore):
         """Lock a resource; its holder gets the same grant again."""
         if (refusal := self._refuse_lock(command)) is not None:
             return refusal
-        core, name = self._core, command.name
-        session = self._session(command.session)
+        name, session = command.name, self._session(command.session)
         resource = self.resources.ensure(name)
         resource.is_lock = True
         ticket = resource.tickets.get(name)
         is_new = ticket is None
         if ticket is None:
-            token = core.tokens.next()
-            ticket = Ticket(name, token, session.id, token, core.now_ms, b"", False)
-            self.resources.add(resource, ticket)
-            session.took(owned(name, ISSUED, ticket), token)
-            self._emit("issued", name, ticket, session.id, token)
+            ticket = self._create(resource, name, session, b"", False)
         elif ticket.is_orphan:
-            self._take_over(name, resource, ticket, session)
+            self._take_over(resource, ticket, session)
         return TicketIssued(name, name, session.id, ticket.token, is_new, None, None)
 
     def unlock(self, command: UnlockResource, _: RequestId) -> Outcome:
@@ -71,7 +69,7 @@ class TicketdStore(TicketStore):
         resource = self.resources[command.name]
         session = self._session(command.session)
         self._outlast(resource, session)
-        return self._revoke(command.name, resource, resource.tickets[command.name], by=session)
+        return self._revoke(resource, resource.tickets[command.name], by=session)
 
     def _refuse_lock(self, command: LockResource) -> Refusal | None:
         core, name = self._core, command.name
@@ -108,14 +106,15 @@ class TicketdStore(TicketStore):
             return NotIssuer(name, name, session.id, ticket.issuer)
         return None
 
-    def _orphan(self, resource: Resource, ticket: Ticket, until_ms: int) -> None:
-        """Keep a ticket without an issuer until the next sweep."""
-        remove(resource.free, ticket)
-        if resource.freed:
-            remove(resource.freed, ticket)
+    def _orphan(self, resource: Resource, ticket: Ticket, issuer: Session) -> bool:
+        """Keep the ticket of such a session until the next sweep; return False for other sessions."""
+        if not issuer.remains_until_ms:
+            return False
+        resource.withdraw(ticket)
         ticket.is_orphan = True
         resource.orphans[ticket.name] = ticket
-        self._sweep_at(resource, until_ms)
+        self._sweep_at(resource, issuer.remains_until_ms)
+        return True
 
     def _outlast(self, resource: Resource, session: Session) -> None:
         """Keep a resource whose last ticket such a session revokes."""
@@ -133,6 +132,11 @@ class TicketdStore(TicketStore):
         # In order of issue: a snapshot does not contain the order in which they were orphaned.
         orphans = sorted(resource.orphans.values(), key=by_order)
         for ticket in orphans:
-            self._drop(resource.name, resource, ticket, by=ticket.issuer)
+            self._drop(resource, ticket, by=ticket.issuer)
         if not orphans:
             self.resources.forget_if_empty(resource)
+
+
+def takes_back(issuer: Session) -> bool:
+    """Return whether a ticket that is taken over from a session can return to it."""
+    return not issuer.sweep_ms

@@ -56,7 +56,7 @@ from coterie.machine.tickets.resources import (
     sizes,
 )
 from coterie.machine.tickets.store import owned, thing
-from coterie.machine.tickets.ticketd import TicketdStore
+from coterie.machine.tickets.ticketd import TicketdStore, takes_back
 
 SHOWN_BYTES_MAX = 1024 * 1024
 """Total data of tickets in the view of a resource."""
@@ -103,22 +103,16 @@ class Tickets(TicketdStore):
         taken_from = None
         is_new = ticket is None
         if ticket is None:
-            token = core.tokens.next()
-            ticket = Ticket(command.ticket, token, session.id, token, core.now_ms, data, is_text)
-            self.resources.add(resource, ticket)
-            self._freed(name, resource, ticket)
-            session.took(owned(name, ISSUED, ticket), token)
-            self._emit("issued", name, ticket, session.id, token)
+            ticket = self._create(resource, command.ticket, session, data, is_text)
         else:
             changed = (ticket.data, ticket.is_text) != (data, is_text)
             if ticket.issuer != session.id and not ticket.is_orphan:
                 taken_from = ticket.issuer
-            self.resources.remember(ticket, self._formers(ticket, session.id))
-            self.resources.change(ticket, data, is_text)
+            self.resources.change(ticket, data, is_text, self._formers(ticket, session.id))
             if taken_from is not None or ticket.is_orphan:
-                self._take_over(name, resource, ticket, session)
+                self._take_over(resource, ticket, session)
             elif changed:
-                self._emit("changed", name, ticket, session.id, ticket.token)
+                self._emit("changed", resource, ticket, session.id, ticket.token)
         return TicketIssued(
             name=name,
             ticket=ticket.name,
@@ -137,7 +131,7 @@ class Tickets(TicketdStore):
         ticket = resource.tickets[command.ticket]
         session = self._session(command.session)
         self._outlast(resource, session)
-        return self._revoke(command.name, resource, ticket, by=session)
+        return self._revoke(resource, ticket, by=session)
 
     def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
         """Grant a ticket, let the request wait for one, or refuse.
@@ -155,10 +149,8 @@ class Tickets(TicketdStore):
         if found is not None:
             assert resource is not None
             core.left.forget(arrival)
-            return self._grant(resource, session, name, found)
-        place = None
-        if resource is not None and not command.another:
-            place = resource.shared.get((session.id, wanted))
+            return self._grant(resource, session, found)
+        place = _shared_entry(resource, command)
         if command.wait_ms <= 0:
             return self._none_free(resource, session.id, name, wanted, place)
         if core.is_full:
@@ -183,10 +175,10 @@ class Tickets(TicketdStore):
         ticket = resource.tickets[command.ticket]
         claim = ticket.claim
         assert claim is not None
-        session.lost(owned(name, CLAIMED, ticket))
+        session.lost(owned(resource, CLAIMED, ticket))
         self.resources.unclaim(resource, ticket)
-        self._freed(name, resource, ticket)
-        self._emit("released", name, ticket, session.id, claim.token)
+        self._freed(resource, ticket)
+        self._emit("released", resource, ticket, session.id, claim.token)
         return TicketReleased(name, ticket.name)
 
     # The interface of all primitives.
@@ -198,18 +190,16 @@ class Tickets(TicketdStore):
         if part.startswith(ISSUED):
             assert resource is not None
             ticket = resource.tickets[part.removeprefix(ISSUED)]
-            self._emit("lost", name, ticket, session.id, token)
-            if session.remains_until_ms:
-                self._orphan(resource, ticket, session.remains_until_ms)
-            elif not self._return(name, ticket):
-                self._drop(name, resource, ticket, by=session.id)
+            self._emit("lost", resource, ticket, session.id, token)
+            if not self._orphan(resource, ticket, session) and not self._return(resource, ticket):
+                self._drop(resource, ticket, by=session.id)
             return
         held = None if resource is None else resource.tickets.get(part.removeprefix(CLAIMED))
         if resource is None or held is None or held.claim is None or held.claim.token != token:
             return  # The session had issued the ticket itself, so it has just been deleted.
         self.resources.unclaim(resource, held)
-        self._freed(name, resource, held)
-        self._emit("lost", name, held, session.id, token)
+        self._freed(resource, held)
+        self._emit("lost", resource, held, session.id, token)
 
     def leave(self, place: ClaimQueueEntry) -> None:
         """Remove a claim from the queue. It did not block others."""
@@ -234,7 +224,7 @@ class Tickets(TicketdStore):
                 continue  # The end of the session removed its claims, and perhaps this ticket.
             del freed[0]
             self.resources.exit(resource, place)
-            core.grant(place, self._grant(resource, session, name, ticket))
+            core.grant(place, self._grant(resource, session, ticket))
 
     def position(self, place: ClaimQueueEntry) -> int:
         """Return the position among the claims for the same ticket, from 1."""
@@ -365,9 +355,8 @@ class Tickets(TicketdStore):
             return found
         if found is not None:
             return None
-        resource, place = self.resources.get(command.name), None
-        if resource is not None and not command.another:
-            place = resource.shared.get((command.session, command.ticket))
+        resource = self.resources.get(command.name)
+        place = _shared_entry(resource, command)
         return self._none_free(resource, command.session, command.name, command.ticket, place)
 
     def _refuse_release(self, command: ReleaseTicket) -> Refusal | None:
@@ -405,8 +394,10 @@ class Tickets(TicketdStore):
             held = resource.tickets.get(wanted)
         if held is not None and held.claim is not None and held.claim.session == session.id:
             return _claimed(name, held, held.claim)
-        has_place = not command.another and (session.id, wanted) in resource.shared
-        if not has_place and (refusal := core.no_room(session)) is not None:
+        if (
+            _shared_entry(resource, command) is None
+            and (refusal := core.no_room(session)) is not None
+        ):
             return refusal
         return resource.free_for(wanted)
 
@@ -414,37 +405,31 @@ class Tickets(TicketdStore):
         """Return the previous issuers to which a ticket can return after this session."""
         sessions, offers = self._core.sessions, ticket.formers
         issuer = sessions.get(ticket.issuer)
-        if issuer is not None and not issuer.sweep_ms:
+        if issuer is not None and takes_back(issuer):
             offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
         there = [each for each in offers if each.session != session and sessions.get(each.session)]
         return tuple(there[-limits.TICKET_FORMER_OFFERS_MAX :])
 
-    def _return(self, name: str, ticket: Ticket) -> bool:
+    def _return(self, resource: Resource, ticket: Ticket) -> bool:
         """Return a ticket to its last previous issuer that still exists, if there is one."""
         core = self._core
         for index, former in reversed(list(enumerate(ticket.formers))):
             session = core.sessions.get(former.session)
             if session is None or core.no_room(session) is not None:
                 continue
-            self.resources.remember(ticket, ticket.formers[:index])
-            self.resources.change(ticket, former.data, former.is_text)
-            ticket.issuer, ticket.token = session.id, core.tokens.next()
-            ticket.since_ms = core.now_ms
-            session.took(owned(name, ISSUED, ticket), ticket.token)
-            self._emit("returned", name, ticket, session.id, ticket.token)
+            self.resources.change(ticket, former.data, former.is_text, ticket.formers[:index])
+            self._assign(resource, ticket, session, "returned")
             return True
         return False
 
-    def _grant(
-        self, resource: Resource, session: Session, name: str, ticket: Ticket
-    ) -> TicketClaimed:
+    def _grant(self, resource: Resource, session: Session, ticket: Ticket) -> TicketClaimed:
         core = self._core
         remove(resource.free, ticket)
         claim = Claim(session.id, core.tokens.next(), core.now_ms)
         self.resources.hold(resource, ticket, claim)
-        session.took(owned(name, CLAIMED, ticket), claim.token)
-        self._emit("granted", name, ticket, session.id, claim.token)
-        return _claimed(name, ticket, claim)
+        session.took(owned(resource, CLAIMED, ticket), claim.token)
+        self._emit("granted", resource, ticket, session.id, claim.token)
+        return _claimed(resource.name, ticket, claim)
 
     def _none_free(
         self,
@@ -474,6 +459,13 @@ class Tickets(TicketdStore):
             queue_length=len(resource.queue) - (place is not None),
             position=resource.ahead(wanted, place.arrival if place else arrival) + 1,
         )
+
+
+def _shared_entry(resource: Resource | None, command: ClaimTicket) -> ClaimQueueEntry | None:
+    """Return the queue entry of an earlier claim that this one repeats."""
+    if resource is None or command.another:
+        return None
+    return resource.shared.get((command.session, command.ticket))
 
 
 def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
