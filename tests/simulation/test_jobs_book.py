@@ -11,7 +11,7 @@ from coterie.api.jobs import Cancelled
 from coterie.machine.jobs import jobs
 from coterie.machine.jobs.jobs import Jobs
 from coterie.machine.jobs.store import JobStore
-from coterie.machine.jobs.tubes import Hold, Job
+from coterie.machine.jobs.tubes import Hold, Job, Tube
 from jepsen.zoo.species import edited
 from tests.simulation.report import Job as Seed
 from tests.simulation.report import run_job
@@ -96,7 +96,7 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def keys_are_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two jobs can have the same key."""
-    monkeypatch.setattr(jobs.Tube, "job_of", lambda tube, key: None)
+    monkeypatch.setattr(Tube, "job_of", lambda tube, key: None)
 
 
 def a_touch_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

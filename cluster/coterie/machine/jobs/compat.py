@@ -10,11 +10,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 
+from msgspec.structs import astuple
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.base import QueueFull, Refusal
-from coterie.api.jobs import KeepTubes, PutJob, TubesKept
+from coterie.api.jobs import STATES, DuplicateKey, KeepTubes, PutJob, TubesKept
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.jobs.tubes import ID_BITS, KIND, READY, Job, Tube
@@ -41,18 +42,26 @@ class DueJob(Job, gc=False, eq=False):
         self.entry = ((self.priority << ID_BITS | self.due_ms + _DUE_BIAS) << ID_BITS) | self.id
 
 
+def ordered_by_due(job: Job, due_ms: int) -> DueJob:
+    """Return a copy of a new job that is ordered by its due time."""
+    copy = DueJob(*astuple(job))
+    copy.due_ms = due_ms
+    return copy
+
+
 def set_due(job: Job, due_ms: int) -> None:
     """Change the due time of a job, if it is ordered by it."""
     if isinstance(job, DueJob):
         job.due_ms = due_ms
 
 
-def job_with_id(jobs: Mapping[int, Job], command: PutJob) -> Job | None:
-    """Return the job without a key whose id is the key of a new job of goyaad."""
-    key = command.key
-    job = jobs.get(int(key)) if key is not None and _NUMBER.fullmatch(key) else None
-    is_other = job is None or job.key is not None or job.tube.name != command.tube
-    return None if is_other else job
+def id_in_use(jobs: Mapping[int, Job], command: PutJob) -> DuplicateKey | None:
+    """Return the refusal if the key of a new job is the id of a job of its tube that has no key."""
+    key = command.key or ""
+    job = jobs.get(int(key)) if _NUMBER.fullmatch(key) else None
+    if job is None or job.key is not None or job.tube.name != command.tube:
+        return None
+    return DuplicateKey(command.tube, key, job.id, STATES[job.state])
 
 
 def first_free_id(tube: Tube, id: int) -> int:

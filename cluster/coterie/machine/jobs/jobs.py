@@ -62,7 +62,7 @@ from coterie.machine.events import Event
 from coterie.machine.jobs import compat
 from coterie.machine.jobs import records as job_records
 from coterie.machine.jobs.store import JobStore
-from coterie.machine.jobs.tubes import BURIED, KIND, READY, Hold, Job, Tube, TubeQueueEntry
+from coterie.machine.jobs.tubes import BURIED, KIND, READY, Job, TubeQueueEntry
 from coterie.machine.jobs.views import JobViews
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import Blocker, Check, Primitive
@@ -110,7 +110,7 @@ class Jobs(Primitive):
             ReleaseJob: Check(_job_thing, self._not_held_now),
             BuryJob: Check(_job_thing, self._not_held_now),
             TouchJob: Check(_job_thing, self._not_held_now),
-            CancelJob: Check(_job_thing, self._too_late_to_cancel),
+            CancelJob: Check(_job_thing, self._missing_or_reserved),
         }
         self.tables = job_records.tables(self.store)
 
@@ -127,8 +127,7 @@ class Jobs(Primitive):
         store = self.store
         tube = store.tube(name)
         delay_ms, at_ms = store.delay_of(command)
-        kind = compat.DueJob if command.by_due else Job
-        job = kind(
+        job = Job(
             store.next_id(tube, command.key),
             tube,
             command.body,
@@ -141,7 +140,7 @@ class Jobs(Primitive):
             command.dead_letter,
         )
         if command.by_due:
-            compat.set_due(job, core.now_ms + delay_ms - command.overdue_ms)
+            job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
         store.add(job)
         tube.total += 1
         self.store.emit("put", job)
@@ -181,12 +180,9 @@ class Jobs(Primitive):
         session = self._worker(command.session)
         if isinstance(session, Refusal):
             return session
-        job = self.store.jobs.get(command.job)
-        if job is None:
-            return JobNotFound(command.job)
-        if job.hold is not None:
-            return self._reserved(job.id, job.hold)
-        return OneReserved(self.store.reserve(job, session))
+        if (refusal := self._missing_or_reserved(command)) is not None:
+            return refusal
+        return OneReserved(self.store.reserve(self.store.jobs[command.job], session))
 
     def delete(self, command: DeleteJob, _: RequestId) -> JobDeleted | Refusal:
         """Delete a job: with the token if it is reserved, otherwise without one."""
@@ -258,11 +254,9 @@ class Jobs(Primitive):
 
     def kick(self, command: KickJob, _: RequestId) -> JobKicked | Refusal:
         """Make a buried or delayed job ready."""
-        job = self.store.jobs.get(command.job)
-        if job is None:
-            return JobNotFound(command.job)
-        if job.hold is not None:
-            return self._reserved(job.id, job.hold)
+        if (refusal := self._missing_or_reserved(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
         kicked = job.state != READY
         if kicked:
             self.store.kick(job)
@@ -365,8 +359,7 @@ class Jobs(Primitive):
 
     def position(self, place: TubeQueueEntry) -> int:
         """Return the position in the queue of the first tube, from 1."""
-        tube: Tube = self.store.tubes[place.name]
-        return tube.rank(place) + 1
+        return place.tubes[0].rank(place) + 1
 
     def too_late(self, place: TubeQueueEntry) -> Reserved:
         """Return the outcome of a wait that timed out: no jobs."""
@@ -417,16 +410,6 @@ class Jobs(Primitive):
             return self._core.gone(session_id)
         return self._core.no_room(session) or session
 
-    def _reserved(self, job_id: int, hold: Hold) -> JobReserved:
-        now_ms = self._core.now_ms
-        return JobReserved(
-            job_id,
-            hold.session,
-            now_ms - hold.since_ms,
-            max(0, hold.deadline_ms - now_ms),
-            hold.token,
-        )
-
     def _would_refuse_to_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom
         tube = self.store.tubes.get(command.tube)
@@ -437,8 +420,8 @@ class Jobs(Primitive):
         elif command.key is not None and (job_id := tube.job_of(command.key)) is not None:
             state = STATES[self.store.jobs[job_id].state]
             return DuplicateKey(command.tube, command.key, job_id, state)
-        if command.is_id and (other := compat.job_with_id(self.store.jobs, command)) is not None:
-            return DuplicateKey(command.tube, command.key or "", other.id, STATES[other.state])
+        if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
+            return in_use
         if len(self.store.jobs) + headroom > limits.JOBS_MAX:
             return QueueFull("jobs", limits.JOBS_MAX)
         # The other jobs of a batch may have the maximum size.
@@ -453,14 +436,20 @@ class Jobs(Primitive):
     def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:
         if command.token is not None:
             return self._not_held_now(command)
-        return self._too_late_to_cancel(command)
+        return self._missing_or_reserved(command)
 
-    def _too_late_to_cancel(self, command: CancelJob | DeleteJob) -> Refusal | None:
-        """Return why a job cannot be cancelled in an atomic batch. The outcome outside of one is `Cancelled`."""
-        job = self.store.jobs.get(command.job)
+    def _missing_or_reserved(
+        self, command: ReserveJob | KickJob | DeleteJob | CancelJob
+    ) -> Refusal | None:
+        """Return the refusal of a command without a token. `CancelJob` gets it only in an atomic batch."""
+        job, now_ms = self.store.jobs.get(command.job), self._core.now_ms
         if job is None:
             return JobNotFound(command.job)
-        return None if job.hold is None else self._reserved(job.id, job.hold)
+        hold = job.hold
+        if hold is None:
+            return None
+        left_ms = max(0, hold.deadline_ms - now_ms)
+        return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms, hold.token)
 
     def _not_held_now(
         self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob

@@ -315,7 +315,9 @@ class JobStore:
         hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms)
         past = job.past
         past.attempts += 1
-        self.hold(job, hold)
+        job.stand_held(hold)
+        self.step_in(job)
+        self.arm_hold(hold)
         if session is not None:
             session.took((KIND, tube.name, str(job.id)), token)
         self.emit("reserved", job, hold)
@@ -332,12 +334,6 @@ class JobStore:
             past.failures,
             job.dead_letter,
         )
-
-    def hold(self, job: Job, hold: Hold) -> None:
-        """Add a job to the reserved ones."""
-        job.stand_held(hold)
-        self.step_in(job)
-        self.arm_hold(hold)
 
     def arm_hold(self, hold: Hold) -> None:
         """Set the timer of a reservation."""

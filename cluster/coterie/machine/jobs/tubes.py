@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import InitVar, dataclass, field
 from itertools import islice
+from operator import attrgetter
 from typing import ClassVar
 
 import msgspec
@@ -177,8 +178,8 @@ class JobQueue:
 
     def after(self, entry: int | None, limit: int | None) -> list[Job]:
         """Return at most `limit` jobs after an entry, which need not exist. None: no limit."""
-        behind = self._entries.irange(entry, inclusive=(False, True))
-        return [self._jobs[entry & ID_MASK] for entry in islice(behind, limit)]
+        later = self._entries.irange(entry, inclusive=(False, True))
+        return [self._jobs[entry & ID_MASK] for entry in islice(later, limit)]
 
 
 @dataclass(slots=True, eq=False)
@@ -295,5 +296,4 @@ class Tube:
         return self.pause.for_ms, max(0, self.pause.deadline_ms - now_ms)
 
 
-def _by_arrival(place: TubeQueueEntry) -> int:
-    return place.arrival
+_by_arrival = attrgetter("arrival")
