@@ -146,16 +146,17 @@ class Runs:
         else:
             self.offer(run)
 
-    def revoke(self, run: Run) -> None:
-        """Remove a run. A session that holds it must stop it."""
-        pool, id, session_id, token = run.task.pool.name, run.task.id, run.session, run.token
-        self.end(run, "revoked")
-        if session_id is not None:
-            session = self._core.sessions.owner(session_id)
-            assert session is not None, "the holder of a run has ended"
-            stop = Stop(pool, id, session_id, token, self._core.tokens.next())
-            self.stopping.add(stop)
-            session.took(stop.thing, stop.own)
+    def revoke(self, task: Task) -> None:
+        """Remove the runs of a task. A session that holds one must stop it."""
+        for run in list(task.runs):
+            session_id, token = run.session, run.token
+            self.end(run, "revoked")
+            if session_id is not None:
+                session = self._core.sessions.owner(session_id)
+                assert session is not None, "the holder of a run has ended"
+                stop = Stop(task.pool.name, task.id, session_id, token, self._core.tokens.next())
+                self.stopping.add(stop)
+                session.took(stop.thing, stop.own)
 
     def _set(self, run: Run, state: RunState) -> None:
         pool = run.task.pool

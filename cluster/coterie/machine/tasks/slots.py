@@ -76,6 +76,23 @@ class Slots:
         task.timing = None
         self._runs.unblock(task)
 
+    def remove(self, tasks: list[Task]) -> None:
+        """Remove the schedules of tasks without runs."""
+        # Building the tables again is faster, unless most schedules remain.
+        if len(tasks) * 4 <= len(self._seen):
+            for task in tasks:
+                self.unschedule(task)
+            return
+        for task in tasks:
+            assert task.timing is not None
+            slot, task.timing = task.timing.slot, None
+            if slot is not None:
+                self._core.wall_deadlines.disarm(slot)
+        self._wanting, self._seen = (
+            SortedDict({key: task for key, task in dict.items(table) if task.timing is not None})
+            for table in (self._wanting, self._seen)
+        )
+
     def pause(self, task: Task, paused: bool) -> None:
         """Pause or resume a schedule. Free runs are blocked during the pause."""
         timing = task.timing

@@ -443,9 +443,10 @@ class Tasks(Primitive):
         return task if isinstance(task, Refusal) else view_of_task(task, now_ms)
 
     def tasks_of(self, name: str, now_ms: int, after: str | None = None) -> Iterator[TaskView]:
-        """Iterate over the tasks of a pool that exists, by id, starting after one."""
-        pool = self.pools[name]
-        return (view_of_task(pool.tasks[id], now_ms) for id in with_prefix(pool.ids, "", after))
+        """Iterate over the tasks of a pool by id, starting after one."""
+        if (pool := self.pools.get(name)) is not None:
+            for id in with_prefix(pool.ids, "", after):
+                yield view_of_task(pool.tasks[id], now_ms)
 
     # Helpers.
 
@@ -631,31 +632,30 @@ class Tasks(Primitive):
         The tables are built again from the remaining tasks, which is much faster than removing many.
         """
         before = pool.tasks
-        kept, busy = {}, []
+        kept, busy, scheduled = {}, [], []
         for id, task in before.items():
             if id in ids:
                 kept[id] = task
-            elif task.timing is None and len(task.runs) == 1 and task.runs[0].state == FREE:
+                continue
+            if task.timing is not None:
+                scheduled.append(task)
+            if len(task.runs) == 1 and task.runs[0].state == FREE:
                 del pool.runs[task.runs.pop().number]
-            else:
+            elif task.runs:
                 busy.append(id)
         for id in sorted(busy):
-            self._end_runs(before[id])
+            self.runs.revoke(before[id])
+        self.slots.remove(scheduled)
         pool.tasks, pool.ids = kept, SortedList(kept)
         pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
         pool.counts[FREE] = len(pool.free)
         self.tasks -= len(before) - len(kept)
         return len(before) - len(kept)
 
-    def _end_runs(self, task: Task) -> None:
-        """End the runs and the schedule of a task. A session that holds it must stop it."""
-        for run in list(task.runs):
-            self.runs.revoke(run)
+    def _remove(self, task: Task) -> None:
+        self.runs.revoke(task)
         if task.timing is not None:
             self.slots.unschedule(task)
-
-    def _remove(self, task: Task) -> None:
-        self._end_runs(task)
         del task.pool.tasks[task.id]
         task.pool.ids.remove(task.id)
         self.tasks -= 1
