@@ -8,6 +8,7 @@ from typing import Any
 from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
 from coterie.gateway.example_requests import EXAMPLES
 from coterie.gateway.principals import KINDS, Principal, Principals, root_token
+from coterie.gateway.router import Router
 from coterie.gateway.routes import Backup, Write
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.wire import cbor
@@ -98,11 +99,13 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
     channel = await ChannelClient.open(api, headers=root.headers)
     tried = set(OWN)
     kept: dict[str, Any] = {}
+    router = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
     for original in EXAMPLES:
         example = original.filled(kept)
         call, body = example.call.replace(" ", "%20").replace("%20", " ", 1), example.body
         if example.status < 300 and example.target.startswith("/v1/"):
-            route = example.route(NATIVE_ROUTES)
+            route = example.route(router)
+            assert route is not None
             requests = [(call, body)]
             if isinstance(route, Write) and route.path != "/v1/batch":
                 fields = {key: value for key, value in (body or {}).items() if key != "wait"}

@@ -17,6 +17,7 @@ from coterie.cli.local import LocalCluster, members_on_free_ports
 from coterie.gateway import health, openapi
 from coterie.gateway.example_requests import EXAMPLES
 from coterie.gateway.replies import CBOR, JSON, PROBLEM_CBOR, PROBLEM_JSON
+from coterie.gateway.router import Router
 from coterie.gateway.routes import Route
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.telemetry.metrics import Metrics
@@ -145,8 +146,13 @@ def test_every_route_has_an_example(document: Any) -> None:
     ]
     assert not without
     assert Counter(request.key for request in EXAMPLES).most_common(1)[0][1] == 1
-    for request in EXAMPLES:
-        request.route(ROUTES)
+    router = Router((route.method, route.path, route) for route in ROUTES)
+    assert all(request.route(router) for request in EXAMPLES)
+
+
+def test_schemas_have_plain_names(document: dict[str, Any]) -> None:
+    """If two Structs have the same name, msgspec adds their modules to it: rename one."""
+    assert [name for name in document["components"]["schemas"] if not name.isalnum()] == []
 
 
 async def test_recorded_responses_are_current() -> None:

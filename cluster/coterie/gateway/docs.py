@@ -62,10 +62,7 @@ _POLICY: Final = (
 )
 CONTENT_TYPE: Final = "text/html; charset=utf-8"
 FIELDS: Final[tuple[tuple[str, str], ...]] = (
-    (
-        "Content-Security-Policy",
-        _POLICY,
-    ),
+    ("Content-Security-Policy", _POLICY),
     ("Referrer-Policy", "no-referrer"),
 )
 """Header fields of the page. They allow only its own style sheet."""
@@ -143,7 +140,7 @@ class _Page:
             yield "<h4>Request body (JSON or CBOR)</h4>"
             yield from self._fields(body["content"][JSON]["schema"])
         yield from self._responses(operation["responses"])
-        yield from self._examples(method, path, operation)
+        yield from self._examples(method, operation)
         yield "</article>"
 
     def _responses(self, responses: Object) -> Iterator[str]:
@@ -208,7 +205,7 @@ class _Page:
         words = kind if isinstance(kind, str) else " or ".join(kind)
         return escape(", ".join([words, *bounds]))
 
-    def _examples(self, method: str, path: str, operation: Object) -> Iterator[str]:
+    def _examples(self, method: str, operation: Object) -> Iterator[str]:
         for example in operation.get("x-examples", ()):
             yield f"<details><summary>Example: {escape(example['title'])}</summary>"
             yield f"<pre>{escape(_curl(method, example))}</pre>"

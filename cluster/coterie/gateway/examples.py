@@ -11,12 +11,13 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import resources
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from coterie.gateway.router import Router
 from coterie.gateway.routes import Route
 
 Plain = Any
@@ -59,20 +60,9 @@ class ExampleRequest:
         """Path and query."""
         return self.call.partition(" ")[2]
 
-    def route(self, routes: Iterable[Route]) -> Route:
-        """Return the route of this request.
-
-        Raises:
-            LookupError: there is none.
-        """
-        segments = self.target.partition("?")[0].split("/")
-        for route in sorted(routes, key=lambda route: route.path.count("{")):
-            parts = route.path.split("/")
-            if route.method == self.method and len(parts) == len(segments):
-                pairs = zip(parts, segments, strict=True)
-                if all(part == segment or part.startswith("{") for part, segment in pairs):
-                    return route
-        raise LookupError(f"no route for {self.call}")
+    def route(self, router: Router[Route]) -> Route | None:
+        """Return the route of this request, if there is one."""
+        return router.find(self.target.partition("?")[0]).get(self.method)
 
     def filled(self, kept: Mapping[str, Plain]) -> ExampleRequest:
         """Return the request with kept values in place of their names.
@@ -80,15 +70,8 @@ class ExampleRequest:
         Raises:
             KeyError: a name is unknown.
         """
-        return ExampleRequest(
-            self.title,
-            _fill(self.call, kept),
-            _fill(self.body, kept),
-            self.status,
-            self.keep,
-            _fill(dict(self.headers), kept),
-            self.streams,
-        )
+        call, body, headers = _fill([self.call, self.body, dict(self.headers)], kept)
+        return replace(self, call=call, body=body, headers=headers)
 
     def kept(self, response: Plain) -> dict[str, Plain]:
         """Return the values of the response that later examples use."""

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
@@ -24,6 +23,7 @@ from coterie.gateway.examples import (
     with_responses,
 )
 from coterie.gateway.requests import KEY_LENGTH_MAX
+from coterie.gateway.router import Router
 from coterie.gateway.routes import Backup, Local, Read, Route, Stream, Write
 
 _EVENTS: Final = "text/event-stream"
@@ -59,15 +59,13 @@ def document(routes: Iterable[Route], version: str) -> bytes:
         if route.answer is not None:
             structs.append(route.answer)
     unique = list(dict.fromkeys(structs))
-    schemas, components = _with_short_names(
-        *msgspec.json.schema_components(unique, ref_template=_REF)
-    )
+    schemas, components = msgspec.json.schema_components(unique, ref_template=_REF)
     schema_of = dict(zip(unique, schemas, strict=True))
     examples = _examples(all_routes)
     paths: dict[str, dict[str, Any]] = {}
     for route in all_routes:
         operation = _operation(route, schema_of)
-        _add_examples(operation, route, examples.get((route.method, route.path), []))
+        _add_examples(operation, route, examples.get(route.operation, []))
         paths.setdefault(route.path, {})[route.method.lower()] = operation
     text = msgspec.json.encode(
         {
@@ -95,30 +93,6 @@ def document(routes: Iterable[Route], version: str) -> bytes:
     return text + b"\n"
 
 
-def _with_short_names(
-    schemas: Iterable[dict[str, Any]], components: dict[str, Any]
-) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """Shorten the names of schemas that msgspec qualified with their modules to make them unique."""
-    short = {}
-    for name in components:
-        *modules, own = name.split(".")
-        short[name] = f"{modules[-1].title()}{own}" if modules else own
-    refs = {_REF.format(name=name): _REF.format(name=own) for name, own in short.items()}
-
-    def renamed(value: Any) -> Any:
-        if isinstance(value, dict):
-            return {
-                key: refs.get(item, item) if key == "$ref" else renamed(item)
-                for key, item in value.items()
-            }
-        return [renamed(item) for item in value] if isinstance(value, list) else value
-
-    return (
-        [renamed(schema) for schema in schemas],
-        {short[name]: renamed(schema) for name, schema in components.items()},
-    )
-
-
 def _for_generators(value: Any) -> Any:
     """Return a part of the document with the details that code generators need."""
     if not isinstance(value, dict):
@@ -133,13 +107,13 @@ def _for_generators(value: Any) -> Any:
     return found
 
 
-def _examples(routes: tuple[Route, ...]) -> dict[tuple[str, str], list[RecordedExample]]:
-    """Return the examples by method and path, without those of other routes."""
-    found: dict[tuple[str, str], list[RecordedExample]] = {}
+def _examples(routes: tuple[Route, ...]) -> dict[str, list[RecordedExample]]:
+    """Return the examples by operation id, without those of other routes."""
+    found: dict[str, list[RecordedExample]] = {}
+    router = Router((route.method, route.path, route) for route in routes)
     for example in with_responses(EXAMPLES, recorded_responses()):
-        with contextlib.suppress(LookupError):
-            route = example.request.route(routes)
-            found.setdefault((route.method, route.path), []).append(example)
+        if (route := example.request.route(router)) is not None:
+            found.setdefault(route.operation, []).append(example)
     return found
 
 
@@ -195,71 +169,43 @@ def _operation(
         "tags": [route.tag],
         "responses": _responses(route, schema_of),
     }
-    if parameters := [
-        *_path_parameters(route),
-        *_query_parameters(route),
-        *_header_parameters(route),
-    ]:
+    if parameters := list(_parameters(route)):
         operation["parameters"] = parameters
     if route.method not in {"GET", "DELETE"} and route.body.__struct_fields__:
         schema = schema_of[route.body]
-        required = any(
-            item.default is msgspec.NODEFAULT and item.default_factory is msgspec.NODEFAULT
-            for item in msgspec.structs.fields(route.body)
-        )
+        required = any(field.required for field in msgspec.structs.fields(route.body))
         operation["requestBody"] = {"required": required, "content": _content(schema)}
     return operation
 
 
-def _path_parameters(route: Route) -> list[dict[str, Any]]:
-    return [
-        {
-            "name": name,
-            "in": "path",
-            "required": True,
-            "description": f"1..{NAME_BYTES_MAX} bytes of UTF-8, percent-encoded",
-            "schema": dict(_PATH_SCHEMAS.get(name, NAME_SCHEMA)),
-        }
-        for name in re.findall(r"\{(\w+)\}", route.path)
-    ]
-
-
-def _query_parameters(route: Route) -> list[dict[str, Any]]:
-    return [
-        {
-            "name": query.name,
-            "in": "query",
-            "required": query.is_required,
-            "description": query.meaning,
-            "schema": dict(query.schema),
-        }
-        for query in route.query
-    ]
-
-
-def _header_parameters(route: Route) -> list[dict[str, Any]]:
+def _parameters(route: Route) -> Iterator[dict[str, Any]]:
+    for name in re.findall(r"\{(\w+)\}", route.path):
+        meaning = f"1..{NAME_BYTES_MAX} bytes of UTF-8, percent-encoded"
+        yield _parameter(name, "path", True, meaning, _PATH_SCHEMAS.get(name, NAME_SCHEMA))
+    for query in route.query:
+        yield _parameter(query.name, "query", query.is_required, query.meaning, query.schema)
     if isinstance(route, Read) and route.wants_pass:
-        return [
-            {
-                "name": "Authorization",
-                "in": "header",
-                "required": False,
-                "description": "Bearer, followed by the pass returned by join",
-                "schema": {"type": "string"},
-            }
-        ]
-    if not isinstance(route, Write):
-        return []
-    return [
-        {
-            "name": "Idempotency-Key",
-            "in": "header",
-            "required": False,
-            "description": "requests with the same key and body take effect once and get the same "
-            "response, also after a failover; refused ones are tried again, unless the key begins with ~",
-            "schema": {"type": "string", "pattern": f"^[!-~]{{1,{KEY_LENGTH_MAX}}}$"},
-        }
-    ]
+        meaning = "Bearer, followed by the pass returned by join"
+        yield _parameter("Authorization", "header", False, meaning, {"type": "string"})
+    if isinstance(route, Write):
+        meaning = (
+            "requests with the same key and body take effect once and get the same response, also after "
+            "a failover; refused ones are tried again, unless the key begins with ~"
+        )
+        schema = {"type": "string", "pattern": f"^[!-~]{{1,{KEY_LENGTH_MAX}}}$"}
+        yield _parameter("Idempotency-Key", "header", False, meaning, schema)
+
+
+def _parameter(
+    name: str, where: str, required: bool, meaning: str, schema: Mapping[str, object]
+) -> dict[str, Any]:
+    return {
+        "name": name,
+        "in": where,
+        "required": required,
+        "description": meaning,
+        "schema": schema,
+    }
 
 
 def _responses(
