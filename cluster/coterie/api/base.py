@@ -24,7 +24,7 @@ Verb: TypeAlias = Literal["read", "use", "admin"]
 
 
 class _Texts:
-    """Makes `Command.texts` of the types of the fields, when it is first used."""
+    """Computes `Command.texts` from the types of the fields, when it is first used."""
 
     def __get__(self, _: object, command: type[Command]) -> tuple[str, ...]:
         limits_of_names, texts = get_args(Name)[1], []
@@ -68,7 +68,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         return 1
 
     def texts_inside(self) -> Iterable[str]:
-        """Names of objects that stand deeper, in lists: they are bounded in the same way."""
+        """Return the names inside lists and other nested fields. They have the limits of `texts`."""
         return ()
 
 

@@ -17,7 +17,7 @@ from coterie.api.semaphores import SemaphoreFull
 from coterie.api.tickets import NoTicketFree
 from coterie.durations import roughly
 from coterie.gateway.principals import KIND_OF, Principal
-from coterie.gateway.replies import Problem, from_outcome
+from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.gateway.requests import ParsedRequest, bad_request, check_session
 from coterie.gateway.routes import Read, ReadContext, Route, read_query
@@ -147,9 +147,7 @@ def show(context: ReadContext, request: ParsedRequest) -> Explained:
     session = check_session(session)
     found = explain(context.machine.core, session, context.now_ms, request.query["want"])
     if found is None:
-        if context.machine.sessions.existed(session):
-            raise problem_of(SessionExpired(session))
-        raise problem_of(SessionNotFound(session))
+        raise problem_of(context.machine.sessions.refusal(session))
     return Explained(
         session=session,
         wants=[_wanted(want, session, context) for want in found.wants],
@@ -211,11 +209,7 @@ def _lacking(want: Want, context: ReadContext) -> Problem | None:
         return Problem("semaphore_full", detail)
     if not isinstance(outcome, Refusal) or isinstance(outcome, _IN_THE_WAY):
         return None
-    try:
-        from_outcome(outcome)
-    except Problem as problem:
-        return problem
-    raise AssertionError(f"not a refusal: {outcome}")
+    return problem_of(outcome)
 
 
 def _in_the_way(obstacle: Obstacle, now_ms: int) -> BlockerView:

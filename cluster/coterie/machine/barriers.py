@@ -1,8 +1,8 @@
 """Barriers: sessions enter together when all are there, and leave together.
 
-A round begins when `size` sessions wait and nobody is inside, and ends when all of its members have
+A round begins when `size` sessions wait and none is inside, and ends when all of its members have
 left or their sessions have ended. Members hold the barrier until then, so that a client which lost a
-response finds out where it stands.
+response can find out its state.
 
 Source: the double barrier of ZooKeeper's recipes, with rounds in place of names that are used once.
 """
@@ -144,7 +144,7 @@ class Barriers(Primitive):
     # Commands.
 
     def enter(self, command: EnterBarrier, _: RequestId) -> Outcome | Parked:
-        """Begin the round if the session is the last one to come; else have it wait, or refuse."""
+        """Begin the round if the session is the last one to arrive; else let it wait, or refuse."""
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
@@ -181,7 +181,7 @@ class Barriers(Primitive):
         return core.park(entry, command.wait_ms)
 
     def leave_round(self, command: LeaveBarrier, _: RequestId) -> Outcome | Parked:
-        """Have the session leave, and wait until the others have left."""
+        """Mark the session as left, and let it wait until the others have left."""
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
@@ -236,7 +236,7 @@ class Barriers(Primitive):
             del self._by_name[name]
 
     def position(self, place: BarrierQueueEntry) -> int:
-        """Return 1: nobody has to enter or leave first."""
+        """Return 1: sessions enter and leave together."""
         return 1
 
     def too_late(self, place: BarrierQueueEntry) -> Outcome:
@@ -290,7 +290,7 @@ class Barriers(Primitive):
     # Rounds.
 
     def _are_there(self, barrier: Barrier, count: int) -> bool:
-        """Return whether so many living sessions wait to enter."""
+        """Return whether this number of live sessions wait to enter."""
         while len(barrier.entering) >= count:
             # A session that is due now ends here, and leaves the queue.
             if all(self._core.living(entry) for entry in barrier.queue()[:count]):
@@ -298,7 +298,7 @@ class Barriers(Primitive):
         return False
 
     def _begin_round(self, name: str, barrier: Barrier) -> None:
-        """Admit those who have waited longest."""
+        """Admit the sessions that have waited longest."""
         for entry in barrier.queue()[: barrier.size]:
             session = self._core.sessions.get(entry.session)
             assert session is not None, "a queue entry outlived its session"

@@ -15,7 +15,7 @@ Source: Holt (1972): knots; Chandy, Misra & Haas (1983): the AND and the OR mode
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -129,12 +129,12 @@ def explain(
     session = core.sessions.get(session_id)
     if session is None:
         return None
-    places = [] if session.places is None else list(session.places.values())
+    places = _places(session)
     wants = []
     if about is None:
         for place in islice(places, BLOCKERS_SHOWN_MAX):
             for name, position in place.stands(core.position):
-                wants.append(_want(core, place.kind, name, session_id, place, position, now_ms))
+                wants.append(_want(core, place.kind, name, session, place, position, now_ms))
     else:
         wants.append(want_of(core, session, *about, now_ms))
     graph = _Graph(core, SESSIONS_MAX)
@@ -145,11 +145,11 @@ def explain(
 
 def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> Want:
     """Explain one object for a session, without a search for deadlocks."""
-    for place in () if session.places is None else session.places.values():
+    for place in _places(session):
         if place.kind == kind and name in place.names:
             position = dict(place.stands(core.position))[name]
-            return _want(core, kind, name, session.id, place, position, now_ms)
-    return _want(core, kind, name, session.id, None, None, now_ms)
+            return _want(core, kind, name, session, place, position, now_ms)
+    return _want(core, kind, name, session, None, None, now_ms)
 
 
 def deadlocks(core: Core) -> tuple[list[WaitCycle], bool]:
@@ -212,13 +212,12 @@ def _want(
     core: Core,
     kind: str,
     name: str,
-    session_id: str,
+    session: Session,
     place: QueueEntry | None,
     position: int | None,
     now_ms: int,
 ) -> Want:
-    refusal = _refusal(core, kind, name, session_id, place)
-    blockers = _blockers(core, kind, name, session_id, place)
+    refusal, blockers = _refusal_and_blockers(core, kind, name, session.id, place)
     found = list(islice(blockers, BLOCKERS_SHOWN_MAX + 1))
     obstacles = tuple(_obstacle(core, blocker, now_ms) for blocker in found[:BLOCKERS_SHOWN_MAX])
     ends = [each.expires_in_ms for each in obstacles if each.blocker.position is None]
@@ -231,18 +230,17 @@ def _want(
         # After the last waiter, which may not be among those shown.
         last = deque(chain(found, blockers), maxlen=1)
         position = 1 + (last[0].position or 0 if last else 0)
-    since_ms = None if place is None else getattr(place, "since_ms", None)
-    session = core.sessions.get(session_id)
-    owned = () if session is None else session.owned
+    if kind == "lock":
+        holds = (kind, name, "") in session.owned
+    else:
+        holds = any(thing[:2] == (kind, name) for thing in islice(session.owned, STEPS_MAX))
     return Want(
         kind=kind,
         name=name,
         waits=place is not None,
-        holds=(kind, name, "") in owned
-        if kind == "lock"
-        else any(thing[:2] == (kind, name) for thing in islice(owned, STEPS_MAX)),
+        holds=holds,
         position=position,
-        waited_ms=None if since_ms is None else max(0, now_ms - since_ms),
+        waited_ms=None if place is None else max(0, now_ms - place.since_ms),
         ends_in_ms=None if place is None else place.expires_in_ms(now_ms),
         refusal=refusal,
         obstacles=obstacles,
@@ -251,19 +249,16 @@ def _want(
     )
 
 
-def _refusal(
+def _refusal_and_blockers(
     core: Core, kind: str, name: str, session_id: str, place: QueueEntry | None
-) -> Outcome | None:
+) -> tuple[Outcome | None, Iterator[Blocker]]:
     primitive = core.primitives[kind]
-    return primitive.refusal(name, session_id) if place is None else primitive.too_late(place)
+    refusal = primitive.refusal(name, session_id) if place is None else primitive.too_late(place)
+    return refusal, iter(()) if refusal is None else primitive.blockers(name, session_id, place)
 
 
-def _blockers(
-    core: Core, kind: str, name: str, session_id: str, place: QueueEntry | None
-) -> Iterator[Blocker]:
-    if _refusal(core, kind, name, session_id, place) is None:
-        return iter(())
-    return core.primitives[kind].blockers(name, session_id, place)
+def _places(session: Session | None) -> Collection[QueueEntry]:
+    return () if session is None or session.places is None else session.places.values()
 
 
 def _obstacle(core: Core, blocker: Blocker, now_ms: int) -> Obstacle:
@@ -323,17 +318,20 @@ class _Graph:
 
     def look(self, start: str, about: tuple[str, str] | None) -> None:
         """Examine a session, then those that block it, and so on, breadth first."""
-        ahead = deque([start])
-        seen = {start: None}
-        places = self._places(start)
+        ahead, seen = deque([start]), {start}
+
+        def follow(wait: _Wait, session: str) -> None:
+            for edge in wait.edges(session):
+                if edge.blocked_by not in seen:
+                    seen.add(edge.blocked_by)
+                    ahead.append(edge.blocked_by)
+
+        places = _places(self._core.sessions.get(start))
         if about is not None and all(
             place.kind != about[0] or about[1] not in place.names for place in places
         ):
             self.asked = self._wait(start, about[0], (about[1],), None)
-            for edge in self.asked.edges(start):
-                if edge.blocked_by not in seen:
-                    seen[edge.blocked_by] = None
-                    ahead.append(edge.blocked_by)
+            follow(self.asked, start)
         while ahead:
             if len(self.waits) >= self._sessions_max or self._steps <= 0:
                 self.is_complete = False
@@ -341,7 +339,7 @@ class _Graph:
             session = ahead.popleft()
             waits = [
                 self._wait(session, place.kind, place.names, place)
-                for place in self._places(session)
+                for place in _places(self._core.sessions.get(session))
                 if self._steps > 0
             ]
             if self._steps <= 0:
@@ -350,23 +348,13 @@ class _Graph:
                 return
             self.waits[session] = waits
             for wait in waits:
-                for edge in wait.edges(session):
-                    if edge.blocked_by not in seen:
-                        seen[edge.blocked_by] = None
-                        ahead.append(edge.blocked_by)
+                follow(wait, session)
 
     def circle(self, start: str) -> WaitCycle | None:
         """Return a cycle that blocks a session, preferably a likely deadlock."""
         stuck = dict.fromkeys(session for session, waits in self.waits.items() if waits)
         # The limits on sessions and blockers also limit the cost of this loop.
-        is_shrinking = True
-        while is_shrinking:
-            free = [
-                session
-                for session in stuck
-                if any(wait.may_end(stuck) for wait in self.waits[session])
-            ]
-            is_shrinking = bool(free)
+        while free := [one for one in stuck if any(w.may_end(stuck) for w in self.waits[one])]:
             for session in free:
                 del stuck[session]
         if start in stuck:
@@ -377,17 +365,14 @@ class _Graph:
         edges = self._back(start)
         return None if edges is None else WaitCycle(False, edges)
 
-    def _places(self, session_id: str) -> list[QueueEntry]:
-        session = self._core.sessions.get(session_id)
-        return [] if session is None or session.places is None else list(session.places.values())
-
     def _wait(
         self, session_id: str, kind: str, names: tuple[str, ...], place: QueueEntry | None
     ) -> _Wait:
         holders: list[tuple[str, str | None]] = []
         before: list[tuple[str, str | None]] = []
         for name in names if kind in IN_CIRCLES else ():
-            for blocker in _blockers(self._core, kind, name, session_id, place):
+            _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, place)
+            for blocker in blockers:
                 self._steps -= 1
                 if self._steps <= 0:
                     break

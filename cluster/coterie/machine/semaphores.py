@@ -248,16 +248,16 @@ class Semaphores(Primitive):
         core, name, token = self._core, command.name, command.token
         session = core.sessions.get(command.session)
         assert session is not None
-        units = command.units
-        more: tuple[tuple[str, int], ...]
-        if units is not None and units < self._by_name[name].holders[token].units:
-            more = (("units", units), ("left", self._take_some(name, token, units)))
+        held = self.units(name, token)
+        units = held if command.units is None else min(held, command.units)
+        self._take(name, token, units)
+        more: tuple[tuple[str, int], ...] = (("units", units),)
+        if units < held:
+            more += (("left", held - units),)
             # Another client of the session may have sent this, so the holder has to notice.
             session.holds_revision += 1
         else:
             session.lost(_owned(name, token))
-            units = self._take(name, token)
-            more = (("units", units),)
         core.events.append(Event("released", KIND, name, session.id, token, more))
         return UnitsReleased(name, units)
 
@@ -266,7 +266,9 @@ class Semaphores(Primitive):
     def free(self, session: Session, thing: Owned, token: int) -> None:
         """Release the grant of a session that has ended."""
         name = thing[1]
-        more = (("units", self._take(name, token)),)
+        units = self.units(name, token)
+        self._take(name, token, units)
+        more = (("units", units),)
         self._core.events.append(Event("lost", KIND, name, session.id, token, more))
 
     def leave(self, place: SemaphoreQueueEntry) -> None:
@@ -447,25 +449,17 @@ class Semaphores(Primitive):
             return QueueFull("grants of a semaphore", limits.GRANTS_PER_SEMAPHORE_MAX)
         return session, semaphore
 
-    def _take(self, name: str, token: int) -> int:
-        """Remove a grant, and return its units."""
-        semaphore = self._by_name[name]
-        units = semaphore.holders.pop(token).units
-        semaphore.held -= units
-        self.grants -= 1
-        if semaphore.queue:
-            self._core.unsettle(KIND, name)
-        return units
-
-    def _take_some(self, name: str, token: int, units: int) -> int:
-        """Remove some units from a grant, and return the remaining number."""
+    def _take(self, name: str, token: int, units: int) -> None:
+        """Remove units from a grant, and the grant with its last unit."""
         semaphore = self._by_name[name]
         grant = semaphore.holders[token]
         grant.units -= units
         semaphore.held -= units
+        if not grant.units:
+            del semaphore.holders[token]
+            self.grants -= 1
         if semaphore.queue:
             self._core.unsettle(KIND, name)
-        return grant.units
 
     def _grant(
         self, semaphore: Semaphore, session: Session, name: str, units: int, note: str | None

@@ -52,9 +52,9 @@ class Slots:
         before, core = task.timing, self._core
         revision, wall_ms = core.tokens.next(), core.wall_ms
         timing = task.timing = TaskTiming(schedule, paused, revision, wall_ms, wall_ms)
-        come = None
+        due = None
         if before is not None:
-            come = self._stop(before)
+            due = self._stop(before)
             timing.after_ms = self._no_earlier(before.after_ms)
             timing.ran_ms = before.ran_ms
             timing.buffered_ms = before.buffered_ms
@@ -62,12 +62,12 @@ class Slots:
             timing.skipped = before.skipped
             timing.missed = before.missed
         self.restore(task)
-        if come is not None:
-            self._come(task, timing, come)
+        if due is not None:
+            self._run_slot(task, timing, due)
         if paused:
             self._runs.hold_back(task)
         else:
-            self._go_on(task, timing)
+            self._resume(task)
 
     def unschedule(self, task: Task) -> None:
         """Remove the schedule of a task, but not its runs."""
@@ -100,15 +100,15 @@ class Slots:
         if timing.paused == paused:
             return
         if paused:
-            if (come := self._stop(timing)) is not None:
-                self._come(task, timing, come)
+            if (due := self._stop(timing)) is not None:
+                self._run_slot(task, timing, due)
             timing.paused = True
             self._runs.hold_back(task)
         else:
             timing.paused = False
             timing.after_ms = self._no_earlier(timing.after_ms)
             self._want(task, timing)
-            self._go_on(task, timing)
+            self._resume(task)
         self._emit("paused" if paused else "resumed", task, ())
 
     def set(self, task: Task, command: SetSlot) -> bool:
@@ -146,7 +146,7 @@ class Slots:
         timing = task.timing
         assert timing is not None
         timing.slot = None
-        timing.after_ms = self._come(task, timing, slot)
+        timing.after_ms = self._run_slot(task, timing, slot)
         self._want(task, timing)
 
     def is_ahead_of(self, wall_ms: int) -> bool:
@@ -210,12 +210,12 @@ class Slots:
         wall_ms = self._core.wall_ms
         return wall_ms if after_ms > wall_ms + CLOCK_STEP_MS else max(after_ms, wall_ms)
 
-    def _go_on(self, task: Task, timing: TaskTiming) -> None:
+    def _resume(self, task: Task) -> None:
         self._runs.unblock(task)
         if not task.runs:
             self.ended(task)
 
-    def _come(self, task: Task, timing: TaskTiming, slot: Slot) -> int:
+    def _run_slot(self, task: Task, timing: TaskTiming, slot: Slot) -> int:
         """Run a slot, unless it is too late. Return the time after which the next one must be."""
         wall_ms = self._core.wall_ms
         if slot.slot_ms <= timing.ran_ms <= wall_ms:

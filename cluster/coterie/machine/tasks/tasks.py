@@ -338,19 +338,17 @@ class Tasks(Primitive):
         return SlotSet()
 
     def wanting(self, after: int = 0, limit: int = 100) -> list[SlotRequest]:
-        """Questions to the leader, oldest first; each stays until a `SetSlot` answers it.
-
-        Any answer but the first is void, so that asking twice does no harm.
+        """Return the requests for slots, oldest first. Each stays until its first `SetSlot`.
 
         Args:
-            after: the revision of the last one seen; a newer question has a larger one.
+            after: start after this revision; a newer request has a larger one.
         """
         return self.slots.wanting(after, limit)
 
-    # What the machine asks of every primitive.
+    # The interface of primitives.
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """The worker is gone: its membership, one of its runs, or what it had to stop."""
+        """Release an object of an ended session: its membership, a run, or a task that it had to stop."""
         if (stopped := token_of(thing)) is not None:
             self._has_stopped(thing[1], session.id, stopped)
             return
