@@ -38,7 +38,7 @@ from coterie.api.fifos import (
     TurnReturned,
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
-from coterie.machine.fifos.holds import Holds
+from coterie.machine.fifos.holds import HoldStatistics
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
 from tests.machine.drive import Drive, listed
@@ -414,7 +414,7 @@ class TestEstimates:
 
     def test_later_turns_count_more(self) -> None:
         """A queue that becomes slow shows it after a few turns."""
-        holds = Holds()
+        holds = HoldStatistics()
         assert (holds.eta_ms(0, 0), holds.eta_ms(1, 0)) == (0, None)
         for _ in range(50):
             holds.add(10)

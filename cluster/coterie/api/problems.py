@@ -15,7 +15,7 @@ from coterie.api.base import Refusal
 from coterie.api.contract import OUTCOMES
 
 
-class Kind(NamedTuple):
+class ProblemType(NamedTuple):
     """The meaning of a problem code.
 
     Attributes:
@@ -31,48 +31,50 @@ class Kind(NamedTuple):
     retry_after_s: int | None = None
 
 
-_GENERAL: Final[Mapping[str, Kind]] = {
-    "bad_request": Kind(400, "Invalid request", False, True),
-    "pass_missing": Kind(401, "Missing pass", False, True),
-    "pass_invalid": Kind(401, "Invalid pass", False, True),
-    "cross_site": Kind(403, "Request of another web site", False, True),
-    "certificate_missing": Kind(403, "Missing client certificate", False, True),
-    "access_token_missing": Kind(401, "Missing access token", False, True),
-    "access_token_invalid": Kind(401, "Invalid access token", False, True),
-    "forbidden": Kind(403, "Missing right", False, True),
-    "not_found": Kind(404, "No such path", False, True),
-    "node_not_found": Kind(404, "No such node", False, True),
-    "method_not_allowed": Kind(405, "Method not allowed", False, True),
-    "request_timeout": Kind(408, "The request took too long to arrive", True, True),
-    "no_candidate": Kind(409, "No node can become the leader", True, True),
-    "transfer_running": Kind(409, "A leadership transfer is in progress", True, True),
-    "transfer_timed_out": Kind(409, "The leadership transfer failed", True, True),
-    "member_exists": Kind(409, "Another node has this name", False, True),
-    "last_voter": Kind(409, "The last voter cannot be removed", False, True),
-    "members_changing": Kind(409, "Another change of the members is in progress", True, True),
-    "no_majority": Kind(409, "A majority of the new members does not respond", True, True),
-    "not_leader": Kind(409, "The node is no longer the leader", True, True),
-    "upgrade_not_finished": Kind(
+_GENERAL: Final[Mapping[str, ProblemType]] = {
+    "bad_request": ProblemType(400, "Invalid request", False, True),
+    "pass_missing": ProblemType(401, "Missing pass", False, True),
+    "pass_invalid": ProblemType(401, "Invalid pass", False, True),
+    "cross_site": ProblemType(403, "Request of another web site", False, True),
+    "certificate_missing": ProblemType(403, "Missing client certificate", False, True),
+    "access_token_missing": ProblemType(401, "Missing access token", False, True),
+    "access_token_invalid": ProblemType(401, "Invalid access token", False, True),
+    "forbidden": ProblemType(403, "Missing right", False, True),
+    "not_found": ProblemType(404, "No such path", False, True),
+    "node_not_found": ProblemType(404, "No such node", False, True),
+    "method_not_allowed": ProblemType(405, "Method not allowed", False, True),
+    "request_timeout": ProblemType(408, "The request took too long to arrive", True, True),
+    "no_candidate": ProblemType(409, "No node can become the leader", True, True),
+    "transfer_running": ProblemType(409, "A leadership transfer is in progress", True, True),
+    "transfer_timed_out": ProblemType(409, "The leadership transfer failed", True, True),
+    "member_exists": ProblemType(409, "Another node has this name", False, True),
+    "last_voter": ProblemType(409, "The last voter cannot be removed", False, True),
+    "members_changing": ProblemType(
+        409, "Another change of the members is in progress", True, True
+    ),
+    "no_majority": ProblemType(409, "A majority of the new members does not respond", True, True),
+    "not_leader": ProblemType(409, "The node is no longer the leader", True, True),
+    "upgrade_not_finished": ProblemType(
         409, "The cluster still has the feature level of an earlier version", False, True
     ),
-    "nodes_not_upgraded": Kind(409, "Not all nodes have the new version", False, True),
-    "too_large": Kind(413, "The body is too large", False, True),
-    "unsupported_media_type": Kind(415, "Unsupported media type", False, True),
-    "expectation_failed": Kind(417, "Unsupported expectation", False, True),
-    "head_too_large": Kind(431, "The request header is too large", False, True),
-    "internal": Kind(500, "Internal error", True, False),
-    "not_supported": Kind(
+    "nodes_not_upgraded": ProblemType(409, "Not all nodes have the new version", False, True),
+    "too_large": ProblemType(413, "The body is too large", False, True),
+    "unsupported_media_type": ProblemType(415, "Unsupported media type", False, True),
+    "expectation_failed": ProblemType(417, "Unsupported expectation", False, True),
+    "head_too_large": ProblemType(431, "The request header is too large", False, True),
+    "internal": ProblemType(500, "Internal error", True, False),
+    "not_supported": ProblemType(
         501, "A node of the cluster has an older version that does not support this", False, True
     ),
-    "no_leader": Kind(503, "The cluster has no leader", True, True, 1),
-    "overloaded": Kind(503, "The node is overloaded", True, True, 1),
-    "shutting_down": Kind(503, "The node is shutting down", True, True, 1),
-    "not_ready": Kind(503, "The node is not ready", True, True, 1),
-    "timeout": Kind(504, "No response in time", True, False),
-    "connection_lost": Kind(504, "Connection to the cluster lost", True, False),
-    "memory_full": Kind(507, "The memory of a node is nearly full", True, True, 10),
+    "no_leader": ProblemType(503, "The cluster has no leader", True, True, 1),
+    "overloaded": ProblemType(503, "The node is overloaded", True, True, 1),
+    "shutting_down": ProblemType(503, "The node is shutting down", True, True, 1),
+    "not_ready": ProblemType(503, "The node is not ready", True, True, 1),
+    "timeout": ProblemType(504, "No response in time", True, False),
+    "connection_lost": ProblemType(504, "Connection to the cluster lost", True, False),
+    "memory_full": ProblemType(507, "The memory of a node is nearly full", True, True, 10),
     # To be declared by their refusals:
-    "batch_refused": Kind(409, "One of the commands would be refused", True, True),
+    "batch_refused": ProblemType(409, "One of the commands would be refused", True, True),
 }
 
 
@@ -88,10 +90,10 @@ for _outcome in OUTCOMES:
     if issubclass(_outcome, Refusal) and getattr(_outcome, "code", "not_found") not in _GENERAL:
         REFUSALS.setdefault(_outcome.code, []).append(_outcome)
 
-KINDS: Final[Mapping[str, Kind]] = {
+KINDS: Final[Mapping[str, ProblemType]] = {
     **_GENERAL,
     **{
-        code: Kind(
+        code: ProblemType(
             refusal.http_statuses[0],
             title_of(refusal),
             refusal.retryable,

@@ -49,7 +49,7 @@ from coterie.api.operations import (
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
-Tokened = Annotated[
+TaskTokens = Annotated[
     tuple[tuple[Name, Count | None], ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)
 ]
 """Ids of tasks with the tokens of their grants; with None, any session may hold the task."""
@@ -191,7 +191,7 @@ class FinishTasks(Command, frozen=True, tag=124):
 
     session: SessionId | None
     pool: Name
-    tasks: Tokened
+    tasks: TaskTokens
 
     @property
     def work(self) -> int:
@@ -211,7 +211,7 @@ class ReleaseTasks(Command, frozen=True, tag=125):
 
     session: SessionId
     pool: Name
-    tasks: Tokened
+    tasks: TaskTokens
     delay_ms: LengthMs = 0
     error: Failure | None = None
     final: bool = False

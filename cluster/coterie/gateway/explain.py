@@ -27,7 +27,7 @@ from coterie.machine.explain import (
     Edge,
     Obstacle,
     WaitCycle,
-    Want,
+    WantedObject,
     deadlocks,
     explain,
     want_of,
@@ -157,7 +157,7 @@ def show(context: ReadContext, request: ParsedRequest) -> Explained:
     )
 
 
-def _wanted(want: Want, session: str, context: ReadContext) -> ExplainedWait:
+def _wanted(want: WantedObject, session: str, context: ReadContext) -> ExplainedWait:
     shown = [_in_the_way(obstacle, context.now_ms) for obstacle in want.obstacles]
     holders = [one for one in shown if one.position is None]
     ahead = [one for one in shown if one.position is not None]
@@ -196,7 +196,7 @@ def _wanted(want: Want, session: str, context: ReadContext) -> ExplainedWait:
     )
 
 
-def _lacking(want: Want, context: ReadContext) -> Problem | None:
+def _lacking(want: WantedObject, context: ReadContext) -> Problem | None:
     """Return the refusal, unless it is because of holders and waiters."""
     outcome, name = want.refusal, want.name
     if want.kind == "tube":
@@ -224,7 +224,9 @@ def _in_the_way(obstacle: Obstacle, now_ms: int) -> BlockerView:
     )
 
 
-def _advice(want: Want, holders: list[BlockerView], ahead: list[BlockerView], when: str) -> str:
+def _advice(
+    want: WantedObject, holders: list[BlockerView], ahead: list[BlockerView], when: str
+) -> str:
     """Return a sentence that says what would grant the object."""
     thing = f'{want.kind} "{want.name}"'
     if when == "later":

@@ -53,7 +53,7 @@ class Obstacle(NamedTuple):
     expires_in_ms: int | None
 
 
-class Want(NamedTuple):
+class WantedObject(NamedTuple):
     """An object that a session waits for, or that the client asked about.
 
     Attributes:
@@ -111,7 +111,7 @@ class Explanation(NamedTuple):
         is_complete: no limit was reached.
     """
 
-    wants: tuple[Want, ...]
+    wants: tuple[WantedObject, ...]
     circle: WaitCycle | None
     looked_at: int
     is_complete: bool
@@ -143,7 +143,7 @@ def explain(
     return Explanation(tuple(wants), graph.circle(session_id), len(graph.waits), is_complete)
 
 
-def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> Want:
+def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> WantedObject:
     """Explain one object for a session, without a search for deadlocks."""
     for place in _places(session):
         if place.kind == kind and name in place.names:
@@ -216,7 +216,7 @@ def _want(
     place: QueueEntry | None,
     position: int | None,
     now_ms: int,
-) -> Want:
+) -> WantedObject:
     refusal, blockers = _refusal_and_blockers(core, kind, name, session.id, place)
     found = list(islice(blockers, BLOCKERS_SHOWN_MAX + 1))
     obstacles = tuple(_obstacle(core, blocker, now_ms) for blocker in found[:BLOCKERS_SHOWN_MAX])
@@ -234,7 +234,7 @@ def _want(
         holds = (kind, name, "") in session.owned
     else:
         holds = any(thing[:2] == (kind, name) for thing in islice(session.owned, STEPS_MAX))
-    return Want(
+    return WantedObject(
         kind=kind,
         name=name,
         waits=place is not None,

@@ -32,9 +32,9 @@ from coterie.machine.rooms import Rooms, WindowStep, WindowTimer
 from coterie.machine.semaphores import Semaphore, Semaphores
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tasks import tasks as tasks_module
-from coterie.machine.tasks.pools import Pool, Run, Slot, Task, Worker
+from coterie.machine.tasks.pools import Pool, PoolWorker, Run, Slot, Task
 from coterie.machine.tasks.slots import Slots
-from coterie.machine.tasks.stopping import Stopping
+from coterie.machine.tasks.stopping import PendingStops
 from coterie.machine.tasks.tasks import Tasks
 from coterie.machine.tickets.resources import Resource
 from coterie.machine.tickets.tickets import Tickets
@@ -373,7 +373,7 @@ def _any_task_token() -> Off:
 def _unfair() -> Off:
     """The first worker gets all tasks."""
 
-    def all_there_is(pool: Pool, worker: Worker, room: int) -> list[Run]:
+    def all_there_is(pool: Pool, worker: PoolWorker, room: int) -> list[Run]:
         free = [pool.runs[number] for number in pool.free]
         return [run for run in free if worker.can_do(run)][:room]
 
@@ -400,7 +400,7 @@ def _dead_keep_tasks() -> Off:
 
 def _not_held_back() -> Off:
     """A task that is removed and put again is available before its last worker has stopped."""
-    return replaced(Stopping, has=lambda *_: False)
+    return replaced(PendingStops, has=lambda *_: False)
 
 
 def _new_data_finished() -> Off:

@@ -14,7 +14,7 @@ _SCALE = 1024
 
 
 @dataclass(slots=True, eq=False)
-class Holds:
+class HoldStatistics:
     """Hold times of one queue.
 
     Attributes:

@@ -10,7 +10,7 @@ from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.core import Core
 from coterie.machine.deadlines import DISARMED, FIFO_UNUSED
-from coterie.machine.fifos.holds import Holds
+from coterie.machine.fifos.holds import HoldStatistics
 from coterie.machine.fifos.turns import Fifo, FifoTicket
 from coterie.machine.primitive import Record, Table, Weighed, row_of
 from coterie.machine.restoring import Restoring, in_order, must
@@ -20,7 +20,7 @@ _STATES: Final[Mapping[str, TurnState]] = {state: state for state in (WAITING, N
 
 
 class FifoRecord(Record):
-    """One queue; `holds` is the number of `Holds`, followed by its other fields."""
+    """One queue; `holds` is the number of `HoldStatistics`, followed by its other fields."""
 
     name: str
     number: int
@@ -92,7 +92,7 @@ class FifoRows:
                 record.allow_overrides,
                 record.drops_tickets,
                 record.deadline_ms,
-                holds=Holds(record.holds, record.scaled, tuple(record.recent)),
+                holds=HoldStatistics(record.holds, record.scaled, tuple(record.recent)),
             )
             must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
             must(

@@ -11,7 +11,7 @@ from sortedcontainers import SortedKeyList
 
 from coterie.api.fifos import ACCEPTED, WAITING, TurnState
 from coterie.machine.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, Deadlines
-from coterie.machine.fifos.holds import Holds
+from coterie.machine.fifos.holds import HoldStatistics
 from coterie.machine.parked import QueueEntry
 
 KIND: Final = "fifo"
@@ -96,7 +96,7 @@ class Fifo:
     deadline_ms: int = DISARMED
     places: int = 0
     queue: SortedKeyList | None = None
-    holds: Holds = field(default_factory=Holds)
+    holds: HoldStatistics = field(default_factory=HoldStatistics)
 
     def __len__(self) -> int:
         return 0 if self.queue is None else len(self.queue)

@@ -99,7 +99,7 @@ _row_of_place = row_of(_PlaceRecord, tubes="names")
 
 def tables(store: JobStore) -> tuple[Table, ...]:
     """Return the tables of jobs in a snapshot."""
-    records = _Records(store)
+    records = _Rows(store)
     return (
         Table("job counters", _CountersRecord, records.dump_counters, records.load_counters),
         Table("tubes", _TubeRecord, records.dump_tubes, records.load_tubes),
@@ -110,7 +110,7 @@ def tables(store: JobStore) -> tuple[Table, ...]:
     )
 
 
-class _Records:
+class _Rows:
     def __init__(self, store: JobStore) -> None:
         self._store = store
 

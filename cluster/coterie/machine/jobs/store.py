@@ -23,7 +23,7 @@ from coterie.machine.jobs.tubes import (
     ID_MASK,
     KIND,
     READY,
-    Due,
+    DelayTimer,
     Hold,
     Job,
     PauseTimer,
@@ -453,10 +453,10 @@ class JobStore:
             tube.due = None
         if first is not None:
             at_ms = first.rank if is_now else max(first.rank, self.core.now_ms + 1)
-            tube.due = Due(tube, first.entry, at_ms)
+            tube.due = DelayTimer(tube, first.entry, at_ms)
             self.core.deadlines.arm(JOB_DUE, first.id, tube.due)
 
-    def _fell_due(self, due: Due) -> None:
+    def _fell_due(self, due: DelayTimer) -> None:
         """Make the first delayed job of a tube ready, unless the budget of this entry is used up."""
         tube = due.tube
         tube.due = None

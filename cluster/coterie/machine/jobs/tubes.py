@@ -183,7 +183,7 @@ class JobQueue:
 
 
 @dataclass(slots=True, eq=False)
-class Due:
+class DelayTimer:
     """The timer of the first delayed job of a tube.
 
     Timers of the same time fire in order of job ids over all tubes. A timer can be set again for the same
@@ -194,7 +194,7 @@ class Due:
     entry: int
     deadline_ms: int
 
-    def __lt__(self, other: Due) -> bool:
+    def __lt__(self, other: DelayTimer) -> bool:
         return False
 
 
@@ -259,7 +259,7 @@ class Tube:
     waiters: list[TubeQueueEntry] = field(default_factory=list)
     keys: dict[str, int] | None = None
     keepers: dict[str, int] | None = None
-    due: Due | None = None
+    due: DelayTimer | None = None
     pause: PauseTimer | None = None
     lines: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)

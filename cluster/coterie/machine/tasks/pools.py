@@ -189,7 +189,7 @@ class WorkerQueueEntry(QueueEntry):
 
 
 @dataclass(slots=True, eq=False)
-class Worker:
+class PoolWorker:
     """A session that works in a pool.
 
     Attributes:
@@ -225,7 +225,7 @@ class Pool:
         counts: number of runs by state.
         workers: by session, in order of joining.
         named: number of workers by task that they name in `only`; `mentions` is the sum.
-        choosy: number of workers with an `only`.
+        selective: number of workers with an `only`.
         line: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
         places: queue entries by session.
         awaited: (arrival, entry) by task that the worker can do; None: all.
@@ -241,27 +241,27 @@ class Pool:
     runs: dict[int, Run] = field(default_factory=dict)
     free: SortedList[int] = field(default_factory=SortedList)
     counts: dict[RunState, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
-    workers: dict[str, Worker] = field(default_factory=dict)
+    workers: dict[str, PoolWorker] = field(default_factory=dict)
     named: dict[str, int] = field(default_factory=dict)
     mentions: int = 0
-    choosy: int = 0
+    selective: int = 0
     line: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
     places: dict[str, WorkerQueueEntry] = field(default_factory=dict)
     awaited: dict[str | None, list[tuple[int, WorkerQueueEntry]]] = field(default_factory=dict)
     fresh: SortedList[int] = field(default_factory=SortedList)
 
-    def may_name(self, worker: Worker | None, only: Collection[str] | None) -> bool:
+    def may_name(self, worker: PoolWorker | None, only: Collection[str] | None) -> bool:
         """Return whether the `only` of a worker is within the limit of the pool."""
         before = 0 if worker is None or worker.only is None else len(worker.only)
         after = 0 if only is None else len(only)
         return after <= before or self.mentions - before + after <= limits.TASKS_NAMED_PER_POOL_MAX
 
-    def set_only(self, worker: Worker, only: Iterable[str] | None) -> None:
+    def set_only(self, worker: PoolWorker, only: Iterable[str] | None) -> None:
         """Set which tasks a worker can do; None: all."""
         if worker.only is only:
             return
         if worker.only is not None:
-            self.choosy -= 1
+            self.selective -= 1
             self.mentions -= len(worker.only)
             for id in worker.only:
                 self.named[id] -= 1
@@ -269,14 +269,14 @@ class Pool:
                     del self.named[id]
         worker.only = None if only is None else dict.fromkeys(only)
         if worker.only is not None:
-            self.choosy += 1
+            self.selective += 1
             self.mentions += len(worker.only)
             for id in worker.only:
                 self.named[id] = self.named.get(id, 0) + 1
 
     def able(self, id: str) -> int:
         """Return the number of workers that can do a task."""
-        return len(self.workers) - self.choosy + self.named.get(id, 0)
+        return len(self.workers) - self.selective + self.named.get(id, 0)
 
     def has_work_for(self, only: Iterable[str] | None) -> bool:
         """Return whether a run is free that a worker can do."""
@@ -304,12 +304,12 @@ class Pool:
     def _capped(self, count: int) -> int:
         return min(count, self.cap) if self.cap else count
 
-    def share_of(self, worker: Worker) -> int:
+    def share_of(self, worker: PoolWorker) -> int:
         """Return the fair share of a worker, rounded up.
 
         Each run counts in equal parts for all workers that can do it.
         """
-        if not self.choosy:
+        if not self.selective:
             return self.share
         parts = counted = 0
         for id in self.named if worker.only is None else worker.only:
@@ -319,10 +319,10 @@ class Pool:
                 counted += active
                 parts += active * _PARTS // self.able(id)
         if worker.only is None:
-            parts += (self._active - counted) * _PARTS // (len(self.workers) - self.choosy)
+            parts += (self._active - counted) * _PARTS // (len(self.workers) - self.selective)
         return self._capped(-(-parts // _PARTS))
 
-    def next_for(self, worker: Worker, room: int) -> list[Run]:
+    def next_for(self, worker: PoolWorker, room: int) -> list[Run]:
         """Return the runs that a worker gets now, oldest first, at most `room`.
 
         It gets its share. If some workers cannot do all tasks, it also gets runs beyond its share that no
@@ -341,7 +341,7 @@ class Pool:
         candidates = iter(free)
         share = max(0, min(most, self.share_of(worker)) - held)
         found = [self.runs[number] for number in islice(candidates, share)]
-        if self.choosy:
+        if self.selective:
             for number in islice(candidates, _LOOKED_AT_MAX):
                 if held + len(found) >= most:
                     break
@@ -350,14 +350,14 @@ class Pool:
                     found.append(run)
         return found
 
-    def _is_for_others(self, run: Run, worker: Worker, held: int) -> bool:
+    def _is_for_others(self, run: Run, worker: PoolWorker, held: int) -> bool:
         """Return whether another worker that can do a run holds less than `held`."""
         return self.able(run.task.id) > 1 and any(
             len(other.held) < held and other.can_do(run) and other is not worker
             for other in self.workers.values()
         )
 
-    def surplus_of(self, worker: Worker) -> list[Run]:
+    def surplus_of(self, worker: PoolWorker) -> list[Run]:
         """Return the runs that a worker should give back, newest grants first.
 
         These are runs over its share that are also over the cap, or that later workers have room for.
@@ -378,9 +378,9 @@ class Pool:
                 found.append(run)
         return found
 
-    def _newcomers(self, token: int) -> list[tuple[Worker, int]]:
+    def _newcomers(self, token: int) -> list[tuple[PoolWorker, int]]:
         """Return the workers that joined after a grant and have room for more runs than are free."""
-        found: list[tuple[Worker, int]] = []
+        found: list[tuple[PoolWorker, int]] = []
         common = None
         for worker in reversed(self.workers.values()):
             if worker.token < token or len(found) == _LOOKED_AT_MAX:

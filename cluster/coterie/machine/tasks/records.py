@@ -12,8 +12,16 @@ from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY
 from coterie.machine.primitive import Record, Table, Weighed, row_of, weight_of
 from coterie.machine.restoring import Restoring, in_order, must
-from coterie.machine.tasks.pools import KIND, Pool, Run, Task, TaskTiming, Worker, WorkerQueueEntry
-from coterie.machine.tasks.stopping import Stop
+from coterie.machine.tasks.pools import (
+    KIND,
+    Pool,
+    PoolWorker,
+    Run,
+    Task,
+    TaskTiming,
+    WorkerQueueEntry,
+)
+from coterie.machine.tasks.stopping import PendingStop
 
 if TYPE_CHECKING:
     from coterie.machine.tasks.tasks import Tasks
@@ -143,7 +151,7 @@ class _Rows:
             pool = self._pools[record.pool]
             must(record.session not in pool.workers, "a session works in a pool twice")
             restoring.own(record.session, (KIND, pool.name, ""), record.token)
-            worker = Worker(record.session, record.token, record.since_ms, record.limit)
+            worker = PoolWorker(record.session, record.token, record.since_ms, record.limit)
             pool.workers[record.session] = worker
             pool.set_only(worker, record.only)
             self._tasks.workers += 1
@@ -292,7 +300,7 @@ class _Rows:
         stopping = self._tasks.runs.stopping
         for record in records:
             restoring.token(record.token)
-            stop = Stop(record.pool, record.id, record.session, record.token, record.own)
+            stop = PendingStop(record.pool, record.id, record.session, record.token, record.own)
             must(stopping.add(stop), "a session has to stop a task twice")
             restoring.own(stop.session, stop.thing, stop.own)
         for pool in self._pools.values():

@@ -10,8 +10,8 @@ from coterie.machine.core import Core
 from coterie.machine.deadlines import TASK_RETRY
 from coterie.machine.events import Event
 from coterie.machine.sessions import Session
-from coterie.machine.tasks.pools import KIND, Run, Task, Worker
-from coterie.machine.tasks.stopping import Stop, Stopping
+from coterie.machine.tasks.pools import KIND, PoolWorker, Run, Task
+from coterie.machine.tasks.stopping import PendingStop, PendingStops
 
 
 class Runs:
@@ -24,7 +24,7 @@ class Runs:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.stopping = Stopping()
+        self.stopping = PendingStops()
         self.failed = 0
 
     def add(self, task: Task, slot_ms: int | None, *, by_hand: bool = False) -> None:
@@ -98,7 +98,7 @@ class Runs:
 
     # Workers and their runs.
 
-    def grant(self, run: Run, worker: Worker, session: Session) -> None:
+    def grant(self, run: Run, worker: PoolWorker, session: Session) -> None:
         """Assign a free run to a worker."""
         core = self._core
         self._set(run, HELD)
@@ -154,7 +154,9 @@ class Runs:
             if session_id is not None:
                 session = self._core.sessions.owner(session_id)
                 assert session is not None, "the holder of a run has ended"
-                stop = Stop(task.pool.name, task.id, session_id, token, self._core.tokens.next())
+                stop = PendingStop(
+                    task.pool.name, task.id, session_id, token, self._core.tokens.next()
+                )
                 self.stopping.add(stop)
                 session.took(stop.thing, stop.own)
 

@@ -16,7 +16,7 @@ from coterie.machine.tasks.pools import KIND
 _MARK: Final = "stopping"
 
 
-class Stop(NamedTuple):
+class PendingStop(NamedTuple):
     """A removed task that a session must stop.
 
     Attributes:
@@ -37,23 +37,23 @@ class Stop(NamedTuple):
 
 
 def token_of(thing: Owned) -> int | None:
-    """Return the token of the grant if an object of a session is a `Stop`, else None."""
+    """Return the token of the grant if an object of a session is a `PendingStop`, else None."""
     token, _, mark = thing[2].rpartition("#")[2].partition(" ")
     return int(token) if mark == _MARK else None
 
 
-class Stopping:
+class PendingStops:
     """All records of tasks that sessions must stop."""
 
     def __init__(self) -> None:
-        self._by_worker: dict[tuple[str, str], dict[int, Stop]] = {}
+        self._by_worker: dict[tuple[str, str], dict[int, PendingStop]] = {}
         self._by_task: dict[tuple[str, str], int] = {}
 
-    def __iter__(self) -> Iterator[Stop]:
+    def __iter__(self) -> Iterator[PendingStop]:
         """Yield all records by session."""
         return (stop for stops in self._by_worker.values() for stop in stops.values())
 
-    def add(self, stop: Stop) -> bool:
+    def add(self, stop: PendingStop) -> bool:
         """Add a record. Return False if it exists."""
         stops = self._by_worker.setdefault((stop.pool, stop.session), {})
         if stop.token in stops:
@@ -63,11 +63,11 @@ class Stopping:
         self._by_task[task] = self._by_task.get(task, 0) + 1
         return True
 
-    def of(self, pool: str, session: str) -> list[Stop]:
+    def of(self, pool: str, session: str) -> list[PendingStop]:
         """Return the tasks of a pool that a session must stop."""
         return list(self._by_worker.get((pool, session), {}).values())
 
-    def pop(self, pool: str, session: str | None, token: int | None) -> Stop | None:
+    def pop(self, pool: str, session: str | None, token: int | None) -> PendingStop | None:
         """Remove and return the record with this token, or return None."""
         if session is None or token is None:
             return None

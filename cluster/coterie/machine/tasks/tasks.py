@@ -67,11 +67,11 @@ from coterie.machine.names import with_prefix
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import Blocker, Check, Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
-from coterie.machine.tasks.pools import KIND, Pool, Run, Task, Worker, WorkerQueueEntry
+from coterie.machine.tasks.pools import KIND, Pool, PoolWorker, Run, Task, WorkerQueueEntry
 from coterie.machine.tasks.records import tables
 from coterie.machine.tasks.runs import Runs
 from coterie.machine.tasks.slots import Slots
-from coterie.machine.tasks.stopping import Stop, token_of
+from coterie.machine.tasks.stopping import PendingStop, token_of
 from coterie.machine.tasks.views import summary_of, view_of_pool, view_of_task
 
 
@@ -550,10 +550,10 @@ class Tasks(Primitive):
             return True
         return is_new
 
-    def _join(self, pool: Pool, session: Session) -> Worker:
+    def _join(self, pool: Pool, session: Session) -> PoolWorker:
         core = self._core
         token = core.tokens.next()
-        worker = pool.workers[session.id] = Worker(session.id, token, core.now_ms)
+        worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
         self.workers += 1
         session.took((KIND, pool.name, ""), token)
         core.events.append(Event("joined", KIND, pool.name, session.id, token))
@@ -562,7 +562,7 @@ class Tasks(Primitive):
     def _give(
         self,
         pool: Pool,
-        worker: Worker,
+        worker: PoolWorker,
         session: Session,
         room: int,
         given_back: tuple[TaskToken, ...],
@@ -576,7 +576,9 @@ class Tasks(Primitive):
         )
         return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
 
-    def _take_surplus(self, pool: Pool, worker: Worker, confirms: bool) -> tuple[TaskToken, ...]:
+    def _take_surplus(
+        self, pool: Pool, worker: PoolWorker, confirms: bool
+    ) -> tuple[TaskToken, ...]:
         """Return the tasks over a worker's share. They are free now, or with `confirm` when released."""
         surplus = pool.surplus_of(worker)
         given_back = tuple([TaskToken(run.task.id, run.token) for run in surplus])
@@ -585,7 +587,7 @@ class Tasks(Primitive):
                 self.runs.free(run, "given back")
         return given_back
 
-    def _stop(self, stops: Sequence[Stop], confirms: bool) -> tuple[TaskToken, ...]:
+    def _stop(self, stops: Sequence[PendingStop], confirms: bool) -> tuple[TaskToken, ...]:
         """Return the removed tasks that a session must stop."""
         if not confirms:
             for stop in stops:
@@ -606,7 +608,7 @@ class Tasks(Primitive):
             self.runs.unblock(task)
         return True
 
-    def _leave(self, pool: Pool, worker: Worker) -> None:
+    def _leave(self, pool: Pool, worker: PoolWorker) -> None:
         """Remove a worker that holds nothing from a pool."""
         pool.set_only(worker, None)
         del pool.workers[worker.session]
