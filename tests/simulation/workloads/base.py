@@ -6,11 +6,11 @@ A book receives only the committed log, so unit tests can pass it an invalid his
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome
+from coterie.api.base import Command, Outcome, Queued
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
@@ -79,24 +79,6 @@ class Entry:
             self.complain("tokens rise", f"{what} and {known} at {self.index}")
 
 
-class Returns:
-    """Sessions that have recently left a queue, and can return to their position.
-
-    `things`: a name, or all names of a request for several objects.
-    """
-
-    def __init__(self) -> None:
-        self._until_ms: dict[tuple[str, object], int] = {}
-
-    def left(self, session: str, things: object, now_ms: int) -> None:
-        """Note that a session does not wait any more, for any reason."""
-        self._until_ms[session, things] = now_ms + limits.PLACE_KEPT_MS
-
-    def may(self, session: str, things: object, now_ms: int) -> bool:
-        """Return whether a session may precede earlier ones."""
-        return self._until_ms.get((session, things), 0) > now_ms
-
-
 class Book:
     """An independent model of a primitive, which checks the state machine. Each run has its own.
 
@@ -123,6 +105,90 @@ class Book:
 
     def finish(self, machine: Machine) -> None:
         """Run the final checks, when there are no faults and all nodes agree."""
+
+
+@dataclass(slots=True)
+class Waiter:
+    """A queue entry.
+
+    Attributes:
+        names: of the objects that it waits for.
+        variant: tells apart the entries of a session for the same objects.
+        is_vague: its order is unknown, because the session has repeated the request, or has come back.
+    """
+
+    session: str
+    names: frozenset[str]
+    priority: int = 0
+    variant: object = None
+    order: int = 0
+    requests: set[RequestId] = field(default_factory=set)
+    is_vague: bool = False
+
+    def is_before(self, other: Waiter) -> bool:
+        """Return whether it certainly has to be served before another one."""
+        is_sure = not self.is_vague and not other.is_vague
+        return is_sure and (self.priority, self.order) < (other.priority, other.order)
+
+
+class Waiters:
+    """The queue entries of a primitive, and the sessions that can return to their positions.
+
+    Args:
+        waiter_of: returns a new entry for a command; None for commands of other books.
+    """
+
+    def __init__(self, book: Book, waiter_of: Callable[[Command | None], Waiter | None]) -> None:
+        self._book = book
+        self._waiter_of = waiter_of
+        self._waiting: dict[object, Waiter] = {}
+        self._by_request: dict[RequestId, Waiter] = {}
+        self._returns_until_ms: dict[tuple[str, frozenset[str]], int] = {}
+        self._orders = 0
+
+    def follow(self, entry: Entry) -> list[Waiter]:
+        """Process a log entry. Return the queue entries that waited before it, and still do."""
+        before = list(self._waiting.values())
+        # A session may leave, and return with another variant, in one entry.
+        for waiter in before:
+            if not _still_waiting(waiter, entry):
+                self._left(waiter, entry)
+        # Add new entries first: a repeat may share a wait whose first request ends in this entry.
+        for request, command in entry.queued:
+            if (new := self._arrive(command, entry)) is not None:
+                self._book.count("waited")
+                self._orders += 1
+                known = self._waiting.setdefault((new.session, new.names, new.variant), new)
+                known.is_vague |= known is not new
+                known.requests.add(request)
+        self._by_request = {one: w for w in self._waiting.values() for one in w.requests}
+        for key, waiter in list(self._waiting.items()):
+            # Another check detects lost events.
+            waiter.requests = _still_waiting(waiter, entry)
+            if not waiter.requests:
+                del self._waiting[key]
+                self._left(waiter, entry)
+        return [waiter for waiter in before if waiter.requests]
+
+    def served(self, fresh: Fresh, entry: Entry) -> Waiter:
+        """Return the queue entry of a request that was granted; without a wait, it is the last one."""
+        waiter = self._by_request.get(fresh.request) or self._arrive(fresh.command, entry)
+        assert waiter is not None
+        return waiter
+
+    def _arrive(self, command: Command | None, entry: Entry) -> Waiter | None:
+        new = self._waiter_of(command)
+        if new is not None:
+            new.order = self._orders + 1
+            new.is_vague = self._returns_until_ms.get((new.session, new.names), 0) > entry.now_ms
+        return new
+
+    def _left(self, waiter: Waiter, entry: Entry) -> None:
+        self._returns_until_ms[waiter.session, waiter.names] = entry.now_ms + limits.PLACE_KEPT_MS
+
+
+def _still_waiting(waiter: Waiter, entry: Entry) -> set[RequestId]:
+    return {one for one in waiter.requests if isinstance(entry.machine.answer(one), Queued)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,7 @@ reason. The book also compares its locks with the state machine.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
-from coterie.api.base import Outcome, Queued
+from coterie.api.base import Command, Outcome
 from coterie.api.locks import (
     AcquireLock,
     AcquireLocks,
@@ -19,31 +17,13 @@ from coterie.api.locks import (
     ReleaseLock,
     ReleaseLocks,
 )
-from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Returns, Workload
+from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
 
 LOCKS = ("sim-east", "sim-north", "sim-south", "sim-west")
-
-
-@dataclass(slots=True)
-class Waiter:
-    """A queue entry. Its order is vague if the session has repeated the request, or has come back."""
-
-    session: str
-    names: frozenset[str]
-    order: int
-    priority: int
-    requests: set[RequestId] = field(default_factory=set)
-    is_vague: bool = False
-
-    def is_before(self, other: Waiter) -> bool:
-        """Return whether it certainly arrived before another one."""
-        is_sure = not self.is_vague and not other.is_vague
-        return is_sure and (self.priority, self.order) < (other.priority, other.order)
 
 
 class MultiLockBook(Book):
@@ -52,9 +32,7 @@ class MultiLockBook(Book):
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._held: dict[str, dict[int, str]] = {name: {} for name in LOCKS}
-        self._waiting: dict[object, Waiter] = {}
-        self._orders = 0
-        self._returns = Returns()
+        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         told: dict[tuple[str, int], str] = {}
@@ -128,68 +106,26 @@ class MultiLockBook(Book):
 
     def _queue(self, entry: Entry, granted: list[Event]) -> None:
         """Check that no lock is granted to a request that arrived later than a waiting one."""
-        standing = dict(self._waiting)
-        # A session may leave, and return with other modes, in one entry.
-        for waiter in standing.values():
-            if not any(isinstance(entry.machine.answer(r), Queued) for r in waiter.requests):
-                self._returns.left(waiter.session, waiter.names, entry.now_ms)
-        for parked in entry.queued:
-            command = parked.command
-            if isinstance(command, AcquireLocks):
-                place: object = (command.session, tuple(sorted(command.locks)))
-                self._enter(entry, place, parked.request, command)
-            elif isinstance(command, AcquireLock) and command.name in self._held:
-                place = (command.session, command.name)
-                self._enter(entry, place, parked.request, command)
-        own = {request: waiter for waiter in self._waiting.values() for request in waiter.requests}
-        for place, waiter in list(self._waiting.items()):
-            waiter.requests = {
-                r for r in waiter.requests if isinstance(entry.machine.answer(r), Queued)
-            }
-            if not waiter.requests:
-                del self._waiting[place]
-                self._returns.left(waiter.session, waiter.names, entry.now_ms)
+        standing = self._waiters.follow(entry)
         new = {(event.name, event.token) for event in granted}
         # A session with two queue entries gets an outcome for each. The better position counts.
         served: dict[tuple[str, int], list[Waiter]] = {}
         for f in entry.fresh:
             if not isinstance(f.command, AcquireLock | AcquireLocks):
                 continue
-            for grant, session in _given(f.outcome).items():
+            for grant in _given(f.outcome):
                 if grant in new:
-                    last = Waiter(session, frozenset(), self._orders + 1, f.command.priority)
-                    names = _names(f.command)
-                    last.is_vague = self._returns.may(session, names, entry.now_ms)
-                    served.setdefault(grant, []).append(own.get(f.request, last))
+                    served.setdefault(grant, []).append(self._waiters.served(f, entry))
         for (name, token), places in served.items():
-            for place, waiter in standing.items():
+            for waiter in standing:
                 if (
-                    self._waiting.get(place) is waiter
-                    and waiter.session != places[0].session
+                    waiter.session != places[0].session
                     and name in waiter.names
                     and all(waiter.is_before(other) for other in places)
                 ):
                     self.complain(
                         "no barging", f"{name} {token} at {entry.index}: {places} before {waiter}"
                     )
-
-    def _enter(
-        self,
-        entry: Entry,
-        place: object,
-        asked: RequestId,
-        command: AcquireLock | AcquireLocks,
-    ) -> None:
-        session, priority, names = command.session, command.priority, _names(command)
-        self.count("waited")
-        self._orders += 1
-        known = self._waiting.get(place)
-        if known is None:
-            known = self._waiting[place] = Waiter(session, names, self._orders, priority)
-        else:
-            known.is_vague = True
-        known.is_vague |= self._returns.may(session, names, entry.now_ms)
-        known.requests.add(asked)
 
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the book."""
@@ -200,10 +136,13 @@ class MultiLockBook(Book):
                 self.complain("locks", f"{name}: machine {said}, book {held}")
 
 
-def _names(command: AcquireLock | AcquireLocks) -> frozenset[str]:
-    if isinstance(command, AcquireLock):
-        return frozenset((command.name,))
-    return frozenset(name for name, _ in command.locks)
+def _waiter_of(command: Command | None) -> Waiter | None:
+    if isinstance(command, AcquireLocks):
+        names = frozenset(name for name, _ in command.locks)
+        return Waiter(command.session, names, command.priority, tuple(sorted(command.locks)))
+    if isinstance(command, AcquireLock) and command.name in LOCKS:
+        return Waiter(command.session, frozenset((command.name,)), command.priority)
+    return None
 
 
 def _given(outcome: Outcome) -> dict[tuple[str, int], str]:

@@ -6,9 +6,7 @@ reason. The book also compares its semaphores with the state machine.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
-from coterie.api.base import Queued
+from coterie.api.base import Command
 from coterie.api.semaphores import (
     AcquireSemaphore,
     DeleteSemaphore,
@@ -19,29 +17,13 @@ from coterie.api.semaphores import (
     UnitsGranted,
     UnitsReleased,
 )
-from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Returns, Workload
+from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
 
 SEMAPHORES = ("sim-dock", "sim-pier")
-
-
-@dataclass(slots=True)
-class Waiter:
-    """A waiting session. Its order is vague if it has repeated the request, or has come back."""
-
-    order: int
-    priority: int
-    requests: set[RequestId] = field(default_factory=set)
-    is_vague: bool = False
-
-    def is_before(self, other: Waiter) -> bool:
-        """Return whether it certainly arrived before another one."""
-        is_sure = not self.is_vague and not other.is_vague
-        return is_sure and (self.priority, self.order) < (other.priority, other.order)
 
 
 class SemaphoreBook(Book):
@@ -51,9 +33,7 @@ class SemaphoreBook(Book):
         super().__init__(complain)
         self._limits: dict[str, int] = {}
         self._held: dict[str, dict[int, tuple[str | None, int]]] = {}
-        self._waiting: dict[tuple[str, str], Waiter] = {}
-        self._orders = 0
-        self._returns = Returns()
+        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         granted = {
@@ -121,41 +101,13 @@ class SemaphoreBook(Book):
 
     def _queue(self, entry: Entry) -> None:
         """Check that no units are granted to a request that arrived later than a waiting one."""
-        standing = set(self._waiting)
-        # Add new waiters first: a repeat may share a wait whose first request ends in this entry.
-        for parked in entry.queued:
-            if isinstance(parked.command, AcquireSemaphore):
-                self._enter(parked.request, parked.command, entry.now_ms)
-        own = {request: waiter for waiter in self._waiting.values() for request in waiter.requests}
-        for place, waiter in list(self._waiting.items()):
-            # Another check detects lost events.
-            waiter.requests = {r for r in waiter.requests if _waits(entry.machine, r)}
-            if not waiter.requests:
-                del self._waiting[place]
-                self._returns.left(place[0], place[1], entry.now_ms)
+        standing = self._waiters.follow(entry)
         for f in entry.fresh:
             if isinstance(f.outcome, UnitsGranted) and isinstance(f.command, AcquireSemaphore):
-                session, name = f.command.session, f.command.name
-                served = own.get(f.request) or Waiter(
-                    self._orders + 1,
-                    f.command.priority,
-                    is_vague=self._returns.may(session, name, entry.now_ms),
-                )
-                for place in standing & self._waiting.keys():
-                    if place[1] == f.command.name and self._waiting[place].is_before(served):
-                        self.complain("no barging", f"{f.outcome} at {entry.index} before {place}")
-
-    def _enter(self, request: RequestId, command: AcquireSemaphore, now_ms: int) -> None:
-        self.count("waited")
-        self._orders += 1
-        place = (command.session, command.name)
-        known = self._waiting.get(place)
-        if known is None:
-            known = self._waiting[place] = Waiter(self._orders, command.priority)
-        else:
-            known.is_vague = True
-        known.is_vague |= self._returns.may(command.session, command.name, now_ms)
-        known.requests.add(request)
+                served = self._waiters.served(f, entry)
+                for waiter in standing:
+                    if waiter.names == served.names and waiter.is_before(served):
+                        self.complain("no barging", f"{f.outcome} at {entry.index} before {waiter}")
 
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the book."""
@@ -171,8 +123,10 @@ class SemaphoreBook(Book):
                 )
 
 
-def _waits(machine: Machine, request: RequestId) -> bool:
-    return isinstance(machine.answer(request), Queued)
+def _waiter_of(command: Command | None) -> Waiter | None:
+    if not isinstance(command, AcquireSemaphore):
+        return None
+    return Waiter(command.session, frozenset((command.name,)), command.priority)
 
 
 def turn(client: Client, session: Session) -> Part:

@@ -5,9 +5,7 @@ The book follows the events, and compares its tickets with those of the machine.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-
-from coterie.api.base import Queued
+from coterie.api.base import Command
 from coterie.api.tickets import (
     ClaimTicket,
     IssueTicket,
@@ -17,31 +15,17 @@ from coterie.api.tickets import (
     TicketIssued,
     TicketReleased,
 )
-from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Returns, Workload
+from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
 
 RESOURCES = ("sim-lab", "sim-seats")
 TICKETS = ("a", "b", "c")
 
 Key = tuple[str, str]
 """A resource and a ticket."""
-
-
-@dataclass(slots=True)
-class Waiter:
-    """A waiting claim; its order is vague if its session has repeated it, or has come back."""
-
-    order: int
-    requests: set[RequestId] = field(default_factory=set)
-    is_vague: bool = False
-
-    def is_before(self, other: Waiter) -> bool:
-        """Return whether this claim certainly arrived before another."""
-        return not self.is_vague and not other.is_vague and self.order < other.order
 
 
 class TicketBook(Book):
@@ -53,9 +37,7 @@ class TicketBook(Book):
         self._claimed: dict[Key, tuple[str | None, int]] = {}
         self._data: dict[Key, bytes | None] = {}
         self._offered: dict[tuple[Key, str], bytes | None] = {}
-        self._waiting: dict[tuple[str, str, str | None], Waiter] = {}
-        self._orders = 0
-        self._returns = Returns()
+        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         told = {
@@ -135,49 +117,24 @@ class TicketBook(Book):
 
     def _queue(self, entry: Entry) -> None:
         """Check that no ticket goes to a claim that arrived later than a waiting one."""
-        standing = set(self._waiting)
-        # A session may leave, and return for another ticket, in one entry.
-        for (session, name, _), waiter in self._waiting.items():
-            if not any(_waits(entry.machine, request) for request in waiter.requests):
-                self._returns.left(session, name, entry.now_ms)
-        # Add new claims first: a repeat may share a wait whose first request ends in this entry.
-        for parked in entry.queued:
-            if isinstance(parked.command, ClaimTicket):
-                self._enter(parked.request, parked.command, entry.now_ms)
-        own = {request: waiter for waiter in self._waiting.values() for request in waiter.requests}
-        for place, waiter in list(self._waiting.items()):
-            # Another check detects lost events.
-            waiter.requests = {r for r in waiter.requests if _waits(entry.machine, r)}
-            if not waiter.requests:
-                del self._waiting[place]
-                self._returns.left(place[0], place[1], entry.now_ms)
+        standing = self._waiters.follow(entry)
         granted = {e.token for e in entry.events if (e.kind, e.what) == ("ticket", "granted")}
         for f in entry.fresh:
-            outcome, command = f.outcome, f.command
+            outcome = f.outcome
             # Other outcomes are repeated claims of a ticket that the session already has.
             if (
                 isinstance(outcome, TicketClaimed)
-                and isinstance(command, ClaimTicket)
+                and isinstance(f.command, ClaimTicket)
                 and outcome.token in granted
             ):
-                may_return = self._returns.may(command.session, command.name, entry.now_ms)
-                served = own.get(f.request) or Waiter(self._orders + 1, is_vague=may_return)
-                for place in standing & self._waiting.keys():
-                    could = place[1] == outcome.name and place[2] in {None, outcome.ticket}
-                    if could and self._waiting[place].is_before(served):
-                        self.complain("no barging", f"{outcome} at {entry.index} before {place}")
-
-    def _enter(self, request: RequestId, command: ClaimTicket, now_ms: int) -> None:
-        self.count("waited")
-        self._orders += 1
-        place = (command.session, command.name, command.ticket)
-        known = self._waiting.get(place)
-        if known is None:
-            known = self._waiting[place] = Waiter(self._orders)
-        else:
-            known.is_vague = True
-        known.is_vague |= self._returns.may(command.session, command.name, now_ms)
-        known.requests.add(request)
+                served = self._waiters.served(f, entry)
+                for waiter in standing:
+                    could = outcome.name in waiter.names and waiter.variant in {
+                        None,
+                        outcome.ticket,
+                    }
+                    if could and waiter.is_before(served):
+                        self.complain("no barging", f"{outcome} at {entry.index} before {waiter}")
 
     def check(self, machine: Machine) -> None:
         """Compare the machine with the events, and check that no claim waits for a free ticket."""
@@ -199,8 +156,10 @@ class TicketBook(Book):
             )
 
 
-def _waits(machine: Machine, request: RequestId) -> bool:
-    return isinstance(machine.answer(request), Queued)
+def _waiter_of(command: Command | None) -> Waiter | None:
+    if not isinstance(command, ClaimTicket):
+        return None
+    return Waiter(command.session, frozenset((command.name,)), variant=command.ticket)
 
 
 def turn(client: Client, session: Session) -> Part:
