@@ -81,8 +81,10 @@ def _priority_inverted() -> Off:
     """The waiter with the lowest priority is served first."""
     init: Any = book_module.LockQueueEntry.__init__
 
-    def inverted(self: Any, *fields: Any) -> None:
-        init(self, *fields[:-1], -fields[-1])
+    def inverted(self: Any, *fields: Any, **named: Any) -> None:
+        init(self, *fields, **named)
+        if fields:  # Entries of a snapshot have their fields by name, and are inverted already.
+            self.priority = -self.priority
 
     return replaced(book_module.LockQueueEntry, __init__=inverted)
 
