@@ -30,9 +30,9 @@ from coterie.gateway.passes import derived_key
 from coterie.gateway.principals import Principals, rights_of
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.node import storage
-from coterie.node.certificates import EXPIRES_SOON_S, Certificates, left_words, load_all
+from coterie.node.certificates import EXPIRES_SOON_S, Certificates, load_all, validity_text
 from coterie.node.clock import SKEW_MS_MAX, monotonic, wall_ms
-from coterie.node.config import Address, Config, ConfigError
+from coterie.node.config import FRONTS, Address, Config, ConfigError, reason_of
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
 from coterie.node.memory import available_bytes, used_bytes
@@ -87,7 +87,7 @@ def serve(config: Config) -> int:
         log.error("cannot start", reason=str(error))
         return EXIT_DATA
     except DiskFailed as error:
-        why = _in_words(error.__cause__) if isinstance(error.__cause__, OSError) else str(error)
+        why = reason_of(error.__cause__) if isinstance(error.__cause__, OSError) else str(error)
         reason = f'data: "{config.data}" cannot be used: {why}; use a writable folder'
         log.error("cannot start", reason=reason)
         return EXIT_DATA
@@ -118,13 +118,8 @@ def serve(config: Config) -> int:
 def _run(main: Coroutine[Any, Any, int]) -> int:
     """Run on uvloop if it is installed, otherwise on the default event loop."""
     factory: Callable[[], asyncio.AbstractEventLoop] | None = None
-    if sys.platform != "win32":
-        try:
-            import uvloop
-        except ImportError:
-            pass
-        else:
-            factory = uvloop.new_event_loop
+    with contextlib.suppress(ImportError):
+        from uvloop import new_event_loop as factory
     with asyncio.Runner(loop_factory=factory) as runner:
         return runner.run(main)
 
@@ -205,7 +200,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         with _listening("http", config.http):
             await gateway.start(config.http.host, config.http.port, tls)
         for name, address in config.fronts.items():
-            with _listening(f"front_{name.replace('-', '_')}", address):
+            with _listening(FRONTS[name], address):
                 await fronts[name].start(
                     address.host, address.port, tls if config.front_tls else None
                 )
@@ -273,17 +268,8 @@ def _listening(setting: str, address: Address) -> Iterator[None]:
             errno.EADDRNOTAVAIL: "it is not an address of this machine; correct it",
             errno.EACCES: "ports below 1024 require privileges; choose a higher one",
         }.get(error.errno or 0, "correct it")
-        why = f"{setting}: cannot listen on {address}: {_in_words(error)}; {cure}"
+        why = f"{setting}: cannot listen on {address}: {reason_of(error)}; {cure}"
         raise OSError(why) from error
-
-
-def _in_words(error: OSError) -> str:
-    """Return the system's message. Errors of name resolution have negative numbers and other
-    messages.
-    """
-    if error.errno and error.errno > 0:
-        return os.strerror(error.errno).lower()
-    return error.strerror or str(error)
 
 
 def _allow_many_files() -> None:
@@ -416,7 +402,7 @@ async def _keep_current(
                 log.warning(
                     "renew the certificate on every node; new files are loaded without a restart",
                     setting=each.expiring,
-                    certificate=left_words(each.expires_s, now_s),
+                    certificate=validity_text(each.expires_s, now_s),
                 )
         hang_up.clear()
         with contextlib.suppress(TimeoutError):

@@ -21,7 +21,7 @@ def test_all_settings_except_secrets_have_an_option() -> None:
     """All users can read the arguments of a process."""
     shown = CliRunner().invoke(main, ["serve", "--help"]).output
     for entry in SETTINGS:
-        assert (f"--{entry.key.replace('_', '-')} " in shown) != entry.is_hidden
+        assert (f"--{entry.key.replace('_', '-')} " in shown) != entry.is_secret
 
 
 def test_print_config_shows_values_and_sources() -> None:

@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 
 from coterie.cli.status import best_of, judge, role_of
 from coterie.client.responses import ClusterState
-from coterie.node.certificates import EXPIRES_SOON_S, left_words, load_all
+from coterie.node.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.node.clock import SKEW_MS_MAX, monotonic
 from coterie.node.config import Address, Config, ConfigError
 from coterie.replication.disk import DiskFailed, DiskLocked, OsDisk
@@ -112,7 +112,7 @@ def certificate(config: Config, now_s: float) -> list[Finding]:
     findings = []
     for each in certificates.values():
         left_s = each.expires_s - now_s
-        found = f"{each.expiring} {left_words(each.expires_s, now_s)}"
+        found = f"{each.expiring} {validity_text(each.expires_s, now_s)}"
         state: State = "ok" if left_s >= EXPIRES_SOON_S else "warning" if left_s > 0 else "wrong"
         cure = "renew it on every node; running nodes load the new files within 30 s"
         findings.append(Finding(check, state, found, "" if state == "ok" else cure))

@@ -25,7 +25,7 @@ from coterie.client.aio import Client
 from coterie.client.core import Policy
 from coterie.client.responses import ClusterState
 from coterie.errors import CoterieError
-from coterie.node.config import Address
+from coterie.node.config import FRONTS, Address
 
 HOST = "127.0.0.1"
 PROBE = Policy(attempt_ms=1_000, connect_ms=500)
@@ -278,7 +278,7 @@ class LocalCluster:
         if self._access:
             settings["access"] = True
         for front, address in member.fronts.items():
-            settings[f"front_{front.replace('-', '_')}"] = str(address)
+            settings[FRONTS[front]] = str(address)
         lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items()]
         lines += ["", "[peers]"]
         lines += [f'{peer} = "{other.listen}"' for peer, other in self.members.items()]

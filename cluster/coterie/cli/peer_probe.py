@@ -9,19 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import secrets
 import ssl
 
 from coterie.cli.checks import Finding
 from coterie.node.certificates import Certificates
-from coterie.node.config import Address, Config
+from coterie.node.config import Address, Config, reason_of
 from coterie.replication.admission import Admission, PeerHello, Reason
-from coterie.replication.handshake import (
-    NONCE_BYTES,
-    Dialler,
-    HandshakeRefused,
-)
+from coterie.replication.handshake import NONCE_BYTES, Dialler, HandshakeRefused
 
 TIMEOUT_S = 3.0
 
@@ -76,16 +71,9 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
         found = f"{address}: TLS error: {error.reason or error}"
         cure = "check tls_cert, tls_key and tls_ca"
     except OSError as error:
-        found = f"{address} is unreachable: {_reason_of(error)}"
+        found = f"{address} is unreachable: {reason_of(error)}"
         cure = f"check that {peer} is running, its address in peers, and the firewall"
     return Finding(f"peer {peer}", "wrong", found, cure)
-
-
-def _reason_of(error: OSError) -> str:
-    """Return the system's message without what asyncio adds to it."""
-    # Errors of name resolution have negative numbers.
-    number = error.errno or 0
-    return os.strerror(number).lower() if number > 0 else error.strerror or str(error)
 
 
 async def _handshake(dialler: Dialler, config: Config, peer: str, address: Address) -> bool:

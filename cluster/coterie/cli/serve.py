@@ -39,7 +39,7 @@ def add_settings(command: click.Command) -> None:
     for entry in settings.SETTINGS:
         if entry.flag is None:
             continue
-        default = settings.DEFAULTS[entry.key]
+        default = entry.default
         shown = "" if default in (settings.REQUIRED, None, "") or entry.key == "peers" else default
         if isinstance(default, bool):
             shown = "on" if default else "off"

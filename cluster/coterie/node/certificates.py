@@ -7,14 +7,12 @@ files.
 
 from __future__ import annotations
 
-import errno
-import os
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, ClassVar, Final
 
-from coterie.node.config import Config, ConfigError
+from coterie.node.config import Config, ConfigError, reason_of
 
 EXPIRES_SOON_S: Final = 14 * 86_400
 _EXPIRED: Final = 10
@@ -164,9 +162,8 @@ def load_all(config: Config) -> dict[str, Certificates]:
     Raises:
         ConfigError: one of them cannot be used.
     """
-    kinds = (Certificates, ApiCertificates)
-    found = {kind.settings[0]: kind for kind in kinds}
-    return {key: kind(config) for key, kind in found.items() if getattr(config, key) is not None}
+    kinds = {kind.settings[0]: kind for kind in (Certificates, ApiCertificates)}
+    return {key: kind(config) for key, kind in kinds.items() if getattr(config, key) is not None}
 
 
 class _PortContext(ssl.SSLContext):
@@ -215,11 +212,10 @@ def _reading(named: str, wanted: str) -> Iterator[None]:
         why = f": {error.reason}" if error.reason else ""
         raise ConfigError([f"{named} cannot be used{why}; expected {wanted}"]) from error
     except OSError as error:
-        why = os.strerror(error.errno or errno.EIO).lower()
-        raise ConfigError([f"{named} cannot be read: {why}"]) from error
+        raise ConfigError([f"{named} cannot be read: {reason_of(error)}"]) from error
 
 
-def left_words(expires_s: float, now_s: float) -> str:
+def validity_text(expires_s: float, now_s: float) -> str:
     """Return the remaining validity of a certificate as text."""
     left_s = expires_s - now_s
     if left_s <= 0:

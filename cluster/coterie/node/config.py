@@ -7,12 +7,15 @@ The fields of `Config` define all settings. The flags of `coterie serve`, the `C
 the keys of the TOML file and the output of `--print-config` are derived from them.
 """
 
+# ruff: noqa: RUF009 - `setting` returns a field of a dataclass
+
 from __future__ import annotations
 
 import dataclasses
 import difflib
 import ipaddress
 import json
+import os
 import re
 import socket
 import tomllib
@@ -20,22 +23,22 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeGuard
+from typing import Any, NamedTuple
 
 from coterie.durations import ms_of
 
 ENVIRONMENT_PREFIX = "COTERIE_"
 SECRET_LENGTH_MIN = 16
-FRONTS = (
-    "ticketd",
-    "sync",
-    "session-queue",
-    "goyaad",
-    "beanstalkd",
-    "session-lock",
-    "postgres",
-)
-"""Names of the compatible fronts, as in `front_NAME`."""
+FRONTS = {
+    "ticketd": "front_ticketd",
+    "sync": "front_sync",
+    "session-queue": "front_session_queue",
+    "goyaad": "front_goyaad",
+    "beanstalkd": "front_beanstalkd",
+    "session-lock": "front_session_lock",
+    "postgres": "front_postgres",
+}
+"""The setting with the address of each front, by the front's name."""
 ROOM_KEYS_MAX = 16
 REQUIRED = dataclasses.MISSING
 COLUMN_TYPES = ("bigint", "integer", "text", "boolean", "json", "jsonb")
@@ -53,8 +56,8 @@ class ConfigError(Exception):
 
     def __init__(self, problems: Iterable[str]):
         self.problems = tuple(problems)
-        count = len(self.problems)
-        head = "1 setting is wrong" if count == 1 else f"{count} settings are wrong"
+        number = len(self.problems)
+        head = "1 setting is wrong" if number == 1 else f"{number} settings are wrong"
         super().__init__("\n".join((f"{head}:", *(f"  {problem}" for problem in self.problems))))
 
 
@@ -103,16 +106,32 @@ class Row(NamedTuple):
     origin: SettingSource
 
 
+class ValueType(NamedTuple):
+    """The type of a setting: its parser, and its placeholder in help texts."""
+
+    parse: Callable[[object], Any]
+    shape: str
+
+
 class Setting(NamedTuple):
-    """The definition of one setting, derived from a field of `Config`."""
+    """The definition of one setting; see `setting`."""
 
     key: str
     parse: Callable[[object], Any]
     shape: str
+    default: Any
     meaning: str
-    flag: str | None
-    is_path: bool
-    is_hidden: bool
+    is_secret: bool
+
+    @property
+    def flag(self) -> str | None:
+        """The option of `coterie serve`. Secrets have none: all users can read a process's arguments."""
+        return None if self.is_secret else "--" + self.key.replace("_", "-")
+
+    @property
+    def variable(self) -> str:
+        """The environment variable."""
+        return ENVIRONMENT_PREFIX + self.key.upper()
 
 
 # Parsers: each accepts a string (flag, environment) or a TOML value, and raises ValueError with a
@@ -151,8 +170,8 @@ def parse_address(raw: object) -> Address:
 
 def parse_hosts(raw: object) -> tuple[str, ...]:
     """Parse host names without ports, separated by commas, or a list of them."""
-    parts = raw.split(",") if _is_text(raw) else raw
-    if isinstance(parts, (list, tuple)) and all(_is_text(part) for part in parts):
+    parts = raw.split(",") if isinstance(raw, str) else raw
+    if isinstance(parts, (list, tuple)) and all(isinstance(part, str) for part in parts):
         names = tuple(part.strip() for part in parts)
         if all(re.fullmatch(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", name) for name in names):
             return names
@@ -234,7 +253,9 @@ def parse_bytes(raw: object) -> int:
         return raw
     units = {"": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9}
     units |= {"kib": 2**10, "mib": 2**20, "gib": 2**30}
-    found = re.fullmatch(r"([0-9_]{1,18})\s*([A-Za-z]*)", raw.strip()) if _is_text(raw) else None
+    found = (
+        re.fullmatch(r"([0-9_]{1,18})\s*([A-Za-z]*)", raw.strip()) if isinstance(raw, str) else None
+    )
     if found is None or found[2].lower() not in units or not found[1].strip("_"):
         raise ValueError(f"is not a valid size; {cure}")
     return int(found[1].replace("_", "")) * units[found[2].lower()]
@@ -244,7 +265,7 @@ def parse_count(raw: object) -> int:
     """Parse an integer that is not negative."""
     if isinstance(raw, int) and not isinstance(raw, bool):
         value = raw
-    elif _is_text(raw) and re.fullmatch(r"[0-9][0-9_]{0,17}", raw.strip()):
+    elif isinstance(raw, str) and re.fullmatch(r"[0-9][0-9_]{0,17}", raw.strip()):
         value = int(raw.replace("_", ""))
     else:
         raise ValueError("is not a whole number; use digits, e.g. 4096")
@@ -256,7 +277,7 @@ def parse_count(raw: object) -> int:
 def parse_columns(raw: object) -> str:
     """Parse columns as in `CREATE TYPE … AS (id bigint, data text)`; one of them must be `id`."""
     cure = f'use e.g. "id bigint, data text"; types are {", ".join(COLUMN_TYPES)}'
-    if not _is_text(raw):
+    if not isinstance(raw, str):
         raise ValueError(f"is not a list of columns; {cure}")
     columns = [" ".join(part.lower().split()).partition(" ") for part in raw.split(",")]
     for name, _, kind in columns:
@@ -272,14 +293,14 @@ def parse_switch(raw: object) -> bool:
     """Parse `on`, `off`, or a TOML boolean."""
     if isinstance(raw, bool):
         return raw
-    if _is_text(raw) and raw.strip().lower() in {"on", "off"}:
+    if isinstance(raw, str) and raw.strip().lower() in {"on", "off"}:
         return raw.strip().lower() == "on"
     raise ValueError("is not a valid switch; use on or off")
 
 
 def parse_path(raw: object) -> Path:
     """Parse a path; `~` is the home folder."""
-    if not _is_text(raw) or not raw.strip() or "\0" in raw:
+    if not isinstance(raw, str) or not raw.strip() or "\0" in raw:
         raise ValueError("is not a valid path; give the name of a file or folder")
     return Path(raw).expanduser()
 
@@ -287,8 +308,8 @@ def parse_path(raw: object) -> Path:
 def parse_keys(raw: object) -> tuple[str, ...]:
     """Parse keys separated by commas, or a list of keys. The first key signs."""
     cure = f"use texts of {SECRET_LENGTH_MIN} characters or more, from a random source"
-    parts = raw.split(",") if _is_text(raw) else raw
-    if not isinstance(parts, (list, tuple)) or not all(_is_text(part) for part in parts):
+    parts = raw.split(",") if isinstance(raw, str) else raw
+    if not isinstance(parts, (list, tuple)) or not all(isinstance(part, str) for part in parts):
         raise ValueError(f"is not a list of keys; {cure}")
     keys = tuple(filter(None, (str(part).strip() for part in parts)))
     if not 0 < len(keys) <= ROOM_KEYS_MAX:
@@ -320,21 +341,21 @@ def read_secrets(path: Path) -> tuple[str, ...]:
 
 def parse_text(raw: object) -> str:
     """Parse any text that is not empty."""
-    if not _is_text(raw) or not raw.strip():
+    if not isinstance(raw, str) or not raw.strip():
         raise ValueError("is empty or not a text; use a text")
     return raw
 
 
 def parse_port(raw: object) -> Address:
     """Parse a port and return its address on all interfaces, the default of many servers."""
-    if _is_text(raw) and re.fullmatch(r"[0-9]{1,5}", raw.strip()) and int(raw) <= 65_535:
+    if isinstance(raw, str) and re.fullmatch(r"[0-9]{1,5}", raw.strip()) and int(raw) <= 65_535:
         return Address("0.0.0.0", int(raw))  # noqa: S104 - as the original does
     raise ValueError("is not a valid port; use a number up to 65535, e.g. 3000")
 
 
 def parse_seconds_ms(raw: object) -> int:
     """Parse a whole number of seconds, and return milliseconds."""
-    if _is_text(raw) and re.fullmatch(r"[0-9]{1,9}", raw.strip()):
+    if isinstance(raw, str) and re.fullmatch(r"[0-9]{1,9}", raw.strip()):
         return int(raw) * 1000
     raise ValueError("is not a whole number of seconds; use digits, e.g. 30")
 
@@ -342,7 +363,7 @@ def parse_seconds_ms(raw: object) -> int:
 def parse_url(raw: object) -> str:
     """Parse a base URL; `host:port` means http."""
     cure = "use e.g. http://node1.example:7101"
-    if not _is_text(raw):
+    if not isinstance(raw, str):
         raise ValueError(f"is not a valid URL; {cure}")
     text = raw.strip().rstrip("/")
     scheme, separator, rest = text.partition("://")
@@ -357,7 +378,7 @@ def one_of(*words: str) -> Callable[[object], str]:
     """Return a parser that accepts only the given words."""
 
     def parse(raw: object) -> str:
-        if _is_text(raw) and raw.lower() in words:
+        if isinstance(raw, str) and raw.lower() in words:
             return raw.lower()
         raise ValueError(f"is not known; use one of {', '.join(words)}")
 
@@ -378,26 +399,41 @@ def between(
     return parse_limited
 
 
-def about(
-    parse: Callable[[object], Any],
-    shape: str,
-    meaning: str,
-    *,
-    flag: str | None = "",
-    is_path: bool = False,
-    is_hidden: bool = False,
-) -> dict[str, Setting]:
-    """Return the metadata that defines a field of `Config` as a setting.
+def count(least: int, most: int) -> ValueType:
+    """Return the type of a number within limits."""
+    return ValueType(between(parse_count, least, most), "COUNT")
+
+
+def duration_ms(least: int, most: int) -> ValueType:
+    """Return the type of a duration within limits."""
+    return ValueType(between(parse_duration_ms, least, most, " ms"), "TIME")
+
+
+def size(least: int, most: int) -> ValueType:
+    """Return the type of a number of bytes within limits."""
+    return ValueType(between(parse_bytes, least, most, " bytes"), "SIZE")
+
+
+ADDRESS = ValueType(parse_address, "HOST:PORT")
+FILE = ValueType(parse_path, "FILE")
+FOLDER = ValueType(parse_path, "DIR")
+KEYS = ValueType(parse_keys, "KEY,…")
+NAME = ValueType(parse_name, "NAME")
+SWITCH = ValueType(parse_switch, "on|off")
+TEXT = ValueType(parse_text, "TEXT")
+URL = ValueType(parse_url, "URL")
+
+
+def setting(kind: ValueType, default: object, meaning: str, *, is_secret: bool = False) -> Any:
+    """Return a field of `Config` that is a setting.
 
     Args:
-        parse: converts a raw value; raises ValueError with the solution.
-        shape: placeholder for the value in help texts.
+        default: REQUIRED if there is none.
         meaning: description for help texts.
-        flag: by default the key with dashes; None without a flag.
-        is_path: a relative path in a file is relative to the folder of that file.
-        is_hidden: the value is never shown.
+        is_secret: the value is never shown, and has no flag.
     """
-    return {"setting": Setting("", parse, shape, meaning, flag, is_path, is_hidden)}
+    entry = Setting("", kind.parse, kind.shape, default, meaning, is_secret)
+    return field(repr=not is_secret, metadata={"setting": entry})
 
 
 class FallbackSetting(NamedTuple):
@@ -407,24 +443,22 @@ class FallbackSetting(NamedTuple):
     parse: Callable[[object], Any]
 
 
-SESSION_QUEUE: Mapping[str, FallbackSetting] = MappingProxyType(
-    {
-        "front_session_queue": FallbackSetting("PORT", parse_port),
-        "front_session_queue_size": FallbackSetting("WINDOW_SIZE", between(parse_count, 1, 10**9)),
-        "front_session_queue_interval_ms": FallbackSetting("WINDOW_INTERVAL", parse_seconds_ms),
-        "front_session_queue_active": FallbackSetting(
-            "ACTIVE_WINDOW_COUNT", between(parse_count, 1, 10**9)
-        ),
-        "front_session_queue_secret": FallbackSetting("JWT_SECRET", parse_text),
-    }
-)
+SESSION_QUEUE: Mapping[str, FallbackSetting] = {
+    "front_session_queue": FallbackSetting("PORT", parse_port),
+    "front_session_queue_size": FallbackSetting("WINDOW_SIZE", between(parse_count, 1, 10**9)),
+    "front_session_queue_interval_ms": FallbackSetting("WINDOW_INTERVAL", parse_seconds_ms),
+    "front_session_queue_active": FallbackSetting(
+        "ACTIVE_WINDOW_COUNT", between(parse_count, 1, 10**9)
+    ),
+    "front_session_queue_secret": FallbackSetting("JWT_SECRET", parse_text),
+}
 """The variables of session-queue. They apply if its front is enabled. Its own port also enables it,
 together with the three numbers without which session-queue does not start."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """All settings of one node.
+    """All settings of one node. Use `load` to create it.
 
     Attributes:
         peers: the other nodes and their addresses. The node's own entry is removed, so that all
@@ -436,385 +470,190 @@ class Config:
         origins: the source of each value, by key.
     """
 
-    cluster: str = field(
-        default="coterie",
-        metadata=about(parse_name, "NAME", "name of the cluster; the same on all nodes"),
+    cluster: str = setting(NAME, "coterie", "name of the cluster; the same on all nodes")
+    node: str = setting(NAME, REQUIRED, "unique name of this node")
+    data: Path = setting(FOLDER, REQUIRED, "folder for the log and snapshots")
+    http: Address = setting(ADDRESS, Address("127.0.0.1", 7101), "address of the HTTP API")
+    advertise_http: str = setting(
+        URL, "", "URL at which clients reach this node; default: from http"
     )
-    node: str = field(metadata=about(parse_name, "NAME", "unique name of this node"))
-    data: Path = field(
-        metadata=about(parse_path, "DIR", "folder for the log and snapshots", is_path=True)
+    access: bool = setting(SWITCH, False, "require access tokens, and check the rights of clients")
+    insecure: bool = setting(
+        SWITCH, False, "serve other machines although access is off: they may do everything"
     )
-    http: Address = field(
-        default=Address("127.0.0.1", 7101),
-        metadata=about(parse_address, "HOST:PORT", "address of the HTTP API"),
+    front_role: str = setting(
+        ValueType(parse_text, "ROLE"), "", "rights of the clients of all fronts, if access is on"
     )
-    advertise_http: str = field(
-        default="",
-        metadata=about(
-            parse_url, "URL", "URL at which clients reach this node; default: from http"
-        ),
+    jwt_issuers: Mapping[str, str] = setting(
+        ValueType(parse_issuers, "NAME=URL,…"),
+        MappingProxyType({}),
+        "accept JWTs of these issuers (iss) as access tokens",
     )
-    access: bool = field(
-        default=False,
-        metadata=about(
-            parse_switch, "on|off", "require access tokens, and check the rights of clients"
-        ),
+    jwt_audience: str = setting(TEXT, "coterie", "audience (aud) that these JWTs must have")
+    jwt_keys: Path | None = setting(
+        FOLDER, None, "folder with the public keys (JWKS) of each issuer, in NAME.json"
     )
-    insecure: bool = field(
-        default=False,
-        metadata=about(
-            parse_switch,
-            "on|off",
-            "serve other machines although access is off: they may do everything",
-        ),
+    allowed_hosts: tuple[str, ...] = setting(
+        ValueType(parse_hosts, "NAME,…"),
+        (),
+        "further host names under which browsers may use this node, such as that of a proxy",
     )
-    front_role: str = field(
-        default="",
-        metadata=about(parse_text, "ROLE", "rights of the clients of all fronts, if access is on"),
+    listen: Address = setting(
+        ADDRESS, Address("127.0.0.1", 7201), "address for connections from peers"
     )
-    jwt_issuers: Mapping[str, str] = field(
-        default_factory=lambda: MappingProxyType({}),
-        metadata=about(
-            parse_issuers, "NAME=URL,…", "accept JWTs of these issuers (iss) as access tokens"
-        ),
+    peers: Mapping[str, Address] = setting(
+        ValueType(parse_peers, "NODE=HOST:PORT,…"),
+        MappingProxyType({}),
+        "names and addresses of the other nodes",
     )
-    jwt_audience: str = field(
-        default="coterie",
-        metadata=about(parse_text, "TEXT", "audience (aud) that these JWTs must have"),
+    advertise_listen: Address | None = setting(
+        ADDRESS,
+        None,
+        "address at which new nodes reach this one; default: its entry in peers, or listen",
     )
-    jwt_keys: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path,
-            "DIR",
-            "folder with the public keys (JWKS) of each issuer, in NAME.json",
-            is_path=True,
-        ),
+    bootstrap: bool = setting(
+        SWITCH,
+        False,
+        "found a new cluster when all peers are there and no node has data; default: on without peers",
     )
-    allowed_hosts: tuple[str, ...] = field(
-        default=(),
-        metadata=about(
-            parse_hosts,
-            "NAME,…",
-            "further host names under which browsers may use this node, such as that of a proxy",
-        ),
+    replace_lost: bool = setting(
+        SWITCH, False, "as leader, replace a member that comes back without its data"
     )
-    listen: Address = field(
-        default=Address("127.0.0.1", 7201),
-        metadata=about(parse_address, "HOST:PORT", "address for connections from peers"),
+    secret: tuple[str, ...] = setting(
+        KEYS, (), "secret of the cluster, and others that are also accepted", is_secret=True
     )
-    peers: Mapping[str, Address] = field(
-        default_factory=lambda: MappingProxyType({}),
-        metadata=about(parse_peers, "NODE=HOST:PORT,…", "names and addresses of the other nodes"),
+    secret_file: Path | None = setting(FILE, None, "file with these secrets, one on each line")
+    # By default, all nodes derive the same key from the secret.
+    room_keys: tuple[str, ...] = setting(
+        KEYS,
+        (),
+        "keys for waiting-room passes: the first one signs, all are accepted",
+        is_secret=True,
     )
-    advertise_listen: Address | None = field(
-        default=None,
-        metadata=about(
-            parse_address,
-            "HOST:PORT",
-            "address at which new nodes reach this one; default: its entry in peers, or listen",
-        ),
+    tls_cert: Path | None = setting(FILE, None, "certificate of this node for peers (PEM)")
+    tls_key: Path | None = setting(FILE, None, "key of that certificate (PEM)")
+    tls_ca: Path | None = setting(FILE, None, "certificate authority of the peers (PEM)")
+    http_tls_cert: Path | None = setting(
+        FILE, None, "certificate for clients (PEM): the HTTP API and the fronts then use TLS"
     )
-    bootstrap: bool = field(
-        default=False,
-        metadata=about(
-            parse_switch,
-            "on|off",
-            "found a new cluster when all peers are there and no node has data; default: on without peers",
-        ),
+    http_tls_key: Path | None = setting(FILE, None, "key of that certificate (PEM)")
+    http_tls_client_ca: Path | None = setting(
+        FILE,
+        None,
+        "authority of the clients (PEM): without a certificate, only health checks are served",
     )
-    replace_lost: bool = field(
-        default=False,
-        metadata=about(
-            parse_switch,
-            "on|off",
-            "as leader, replace a member that comes back without its data",
-        ),
+    front_tls: bool = setting(
+        SWITCH, True, "whether the fronts use TLS too; off for clients that do not support it"
     )
-    # It has no flag, because all users of the machine can read the arguments of a process.
-    secret: tuple[str, ...] = field(
-        default=(),
-        repr=False,
-        metadata=about(
-            parse_keys,
-            "KEY,…",
-            "secret of the cluster, and others that are also accepted",
-            flag=None,
-            is_hidden=True,
-        ),
+    front_ticketd: Address | None = setting(ADDRESS, None, "address for clients of ticketd")
+    front_ticketd_sweep_ms: int = setting(
+        duration_ms(1, 3_600_000),
+        500,
+        "ticketd: interval for removing expired and empty objects (its -expire)",
     )
-    secret_file: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path, "FILE", "file with these secrets, one on each line", is_path=True
-        ),
+    front_sync: Address | None = setting(ADDRESS, None, "address for clients of katexochen/sync")
+    front_sync_strict: bool = setting(
+        SWITCH, False, "sync: parse durations as its code does: 0 is immediate, no days"
     )
-    # It has no flag, as above. By default, all nodes derive the same key from the secret.
-    room_keys: tuple[str, ...] = field(
-        default=(),
-        repr=False,
-        metadata=about(
-            parse_keys,
-            "KEY,…",
-            "keys for waiting-room passes: the first one signs, all are accepted",
-            flag=None,
-            is_hidden=True,
-        ),
+    front_session_queue: Address | None = setting(
+        ADDRESS, None, "address for clients of session-queue"
     )
-    tls_cert: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path, "FILE", "certificate of this node for peers (PEM)", is_path=True
-        ),
+    front_session_queue_size: int = setting(
+        count(1, 10**9), 10, "session-queue: visitors admitted at a time"
     )
-    tls_key: Path | None = field(
-        default=None,
-        metadata=about(parse_path, "FILE", "key of that certificate (PEM)", is_path=True),
+    front_session_queue_interval_ms: int = setting(
+        duration_ms(0, 10**12), 30_000, "session-queue: minimum time between two admissions"
     )
-    tls_ca: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path, "FILE", "certificate authority of the peers (PEM)", is_path=True
-        ),
+    front_session_queue_active: int = setting(
+        count(1, 10**9), 2, "session-queue: admitted groups that are active at the same time"
     )
-    http_tls_cert: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path,
-            "FILE",
-            "certificate for clients (PEM): the HTTP API and the fronts then use TLS",
-            is_path=True,
-        ),
+    front_session_queue_secret: str = setting(
+        TEXT,
+        "",
+        "session-queue: its JWT_SECRET; default: derived from the cluster's secret",
+        is_secret=True,
     )
-    http_tls_key: Path | None = field(
-        default=None,
-        metadata=about(parse_path, "FILE", "key of that certificate (PEM)", is_path=True),
+    front_goyaad: Address | None = setting(ADDRESS, None, "address for clients of goyaad (net/rpc)")
+    front_beanstalkd: Address | None = setting(ADDRESS, None, "address for clients of beanstalkd")
+    front_beanstalkd_job_bytes_max: int = setting(
+        size(0, 2**20), 65_535, "beanstalkd: maximum size of a job body (its -z)"
     )
-    http_tls_client_ca: Path | None = field(
-        default=None,
-        metadata=about(
-            parse_path,
-            "FILE",
-            "authority of the clients (PEM): without a certificate, only health checks are served",
-            is_path=True,
-        ),
+    front_session_lock: Address | None = setting(
+        ADDRESS, None, "address for go-session-lock's functions over HTTP"
     )
-    front_tls: bool = field(
-        default=True,
-        metadata=about(
-            parse_switch,
-            "on|off",
-            "whether the fronts use TLS too; off for clients that do not support it",
-        ),
+    front_postgres: Address | None = setting(
+        ADDRESS, None, "address for the same functions for PostgreSQL drivers"
     )
-    front_ticketd: Address | None = field(
-        default=None,
-        metadata=about(parse_address, "HOST:PORT", "address for clients of ticketd"),
+    front_postgres_columns: str = setting(
+        ValueType(parse_columns, "NAME TYPE,…"),
+        "id bigint, data text",
+        "columns of the tasks returned by get_work (session_task)",
     )
-    front_ticketd_sweep_ms: int = field(
-        default=500,
-        metadata=about(
-            between(parse_duration_ms, 1, 3_600_000, " ms"),
-            "TIME",
-            "ticketd: interval for removing expired and empty objects (its -expire)",
-        ),
+    heartbeat_ms: int = setting(
+        duration_ms(10, 10_000), 100, "interval between the leader's heartbeats"
     )
-    front_sync: Address | None = field(
-        default=None,
-        metadata=about(parse_address, "HOST:PORT", "address for clients of katexochen/sync"),
+    election_min_ms: int = setting(
+        duration_ms(50, 60_000),
+        400,
+        "minimum time without a heartbeat before a node starts an election",
     )
-    front_sync_strict: bool = field(
-        default=False,
-        metadata=about(
-            parse_switch,
-            "on|off",
-            "sync: parse durations as its code does: 0 is immediate, no days",
-        ),
+    election_max_ms: int = setting(
+        duration_ms(50, 60_000),
+        900,
+        "maximum of that time; a leader without a majority steps down after it",
     )
-    front_session_queue: Address | None = field(
-        default=None,
-        metadata=about(parse_address, "HOST:PORT", "address for clients of session-queue"),
+    snapshot_entries: int = setting(
+        count(10, 10**9), 100_000, "number of log entries between snapshots"
     )
-    front_session_queue_size: int = field(
-        default=10,
-        metadata=about(
-            between(parse_count, 1, 10**9), "COUNT", "session-queue: visitors admitted at a time"
-        ),
+    snapshot_bytes: int = setting(
+        size(4_096, 2**40), 64 * 2**20, "size of the log between snapshots"
     )
-    front_session_queue_interval_ms: int = field(
-        default=30_000,
-        metadata=about(
-            between(parse_duration_ms, 0, 10**12, " ms"),
-            "TIME",
-            "session-queue: minimum time between two admissions",
-        ),
+    segment_bytes: int = setting(size(4_096, 2**32), 64 * 2**20, "size of one log file")
+    request_timeout_ms: int = setting(
+        duration_ms(100, 600_000), 10_000, "time limit for a request, not counting its wait"
     )
-    front_session_queue_active: int = field(
-        default=2,
-        metadata=about(
-            between(parse_count, 1, 10**9),
-            "COUNT",
-            "session-queue: admitted groups that are active at the same time",
-        ),
+    requests_max: int = setting(
+        count(1, 10**6),
+        4_096,
+        "maximum number of requests in progress on this node; others get 503",
     )
-    front_session_queue_secret: str = field(
-        default="",
-        repr=False,
-        metadata=about(
-            parse_text,
-            "TEXT",
-            "session-queue: its JWT_SECRET; default: derived from the cluster's secret",
-            flag=None,
-            is_hidden=True,
-        ),
+    memory_max: int = setting(
+        size(0, 2**50),
+        0,
+        "memory of the process; above 80 % on any node, new data is refused; 0: half of the memory of "
+        "the container or machine, because writing a snapshot may need as much again",
     )
-    front_goyaad: Address | None = field(
-        default=None,
-        metadata=about(parse_address, "HOST:PORT", "address for clients of goyaad (net/rpc)"),
+    drain_timeout_ms: int = setting(
+        duration_ms(0, 600_000),
+        5_000,
+        "time limit for completing requests and transferring leadership at shutdown",
     )
-    front_beanstalkd: Address | None = field(
-        default=None,
-        metadata=about(parse_address, "HOST:PORT", "address for clients of beanstalkd"),
+    finish_upgrade_after_ms: int = setting(
+        duration_ms(0, 30 * 86_400_000),
+        0,
+        "finish an upgrade when all nodes have had the new version for this time; 0: only by "
+        "`coterie upgrade finish`",
     )
-    front_beanstalkd_job_bytes_max: int = field(
-        default=65_535,
-        metadata=about(
-            between(parse_bytes, 0, 2**20, " bytes"),
-            "SIZE",
-            "beanstalkd: maximum size of a job body (its -z)",
-        ),
+    log_format: str = setting(
+        ValueType(one_of("auto", "console", "json"), "FORMAT"),
+        "auto",
+        "console, json, or auto: console in a terminal, otherwise json",
     )
-    front_session_lock: Address | None = field(
-        default=None,
-        metadata=about(
-            parse_address, "HOST:PORT", "address for go-session-lock's functions over HTTP"
-        ),
+    log_level: str = setting(
+        ValueType(one_of("debug", "info", "warning", "error"), "LEVEL"),
+        "info",
+        "minimum level of log messages",
     )
-    front_postgres: Address | None = field(
-        default=None,
-        metadata=about(
-            parse_address, "HOST:PORT", "address for the same functions for PostgreSQL drivers"
-        ),
+    otel_endpoint: str = setting(
+        URL, "", "send traces and metrics to this OpenTelemetry collector (OTLP/HTTP)"
     )
-    front_postgres_columns: str = field(
-        default="id bigint, data text",
-        metadata=about(
-            parse_columns, "NAME TYPE,…", "columns of the tasks returned by get_work (session_task)"
-        ),
-    )
-    heartbeat_ms: int = field(
-        default=100,
-        metadata=about(
-            between(parse_duration_ms, 10, 10_000, " ms"),
-            "TIME",
-            "interval between the leader's heartbeats",
-        ),
-    )
-    election_min_ms: int = field(
-        default=400,
-        metadata=about(
-            between(parse_duration_ms, 50, 60_000, " ms"),
-            "TIME",
-            "minimum time without a heartbeat before a node starts an election",
-        ),
-    )
-    election_max_ms: int = field(
-        default=900,
-        metadata=about(
-            between(parse_duration_ms, 50, 60_000, " ms"),
-            "TIME",
-            "maximum of that time; a leader without a majority steps down after it",
-        ),
-    )
-    snapshot_entries: int = field(
-        default=100_000,
-        metadata=about(
-            between(parse_count, 10, 10**9), "COUNT", "number of log entries between snapshots"
-        ),
-    )
-    snapshot_bytes: int = field(
-        default=64 * 2**20,
-        metadata=about(
-            between(parse_bytes, 4_096, 2**40, " bytes"),
-            "SIZE",
-            "size of the log between snapshots",
-        ),
-    )
-    segment_bytes: int = field(
-        default=64 * 2**20,
-        metadata=about(
-            between(parse_bytes, 4_096, 2**32, " bytes"), "SIZE", "size of one log file"
-        ),
-    )
-    request_timeout_ms: int = field(
-        default=10_000,
-        metadata=about(
-            between(parse_duration_ms, 100, 600_000, " ms"),
-            "TIME",
-            "time limit for a request, not counting its wait",
-        ),
-    )
-    requests_max: int = field(
-        default=4_096,
-        metadata=about(
-            between(parse_count, 1, 10**6),
-            "COUNT",
-            "maximum number of requests in progress on this node; others get 503",
-        ),
-    )
-    memory_max: int = field(
-        default=0,
-        metadata=about(
-            between(parse_bytes, 0, 2**50, " bytes"),
-            "SIZE",
-            "memory of the process; above 80 % on any node, new data is refused; 0: half of the memory of "
-            "the container or machine, because writing a snapshot may need as much again",
-        ),
-    )
-    drain_timeout_ms: int = field(
-        default=5_000,
-        metadata=about(
-            between(parse_duration_ms, 0, 600_000, " ms"),
-            "TIME",
-            "time limit for completing requests and transferring leadership at shutdown",
-        ),
-    )
-    finish_upgrade_after_ms: int = field(
-        default=0,
-        metadata=about(
-            between(parse_duration_ms, 0, 30 * 86_400_000, " ms"),
-            "TIME",
-            "finish an upgrade when all nodes have had the new version for this time; 0: only by "
-            "`coterie upgrade finish`",
-        ),
-    )
-    log_format: str = field(
-        default="auto",
-        metadata=about(
-            one_of("auto", "console", "json"),
-            "FORMAT",
-            "console, json, or auto: console in a terminal, otherwise json",
-        ),
-    )
-    log_level: str = field(
-        default="info",
-        metadata=about(
-            one_of("debug", "info", "warning", "error"), "LEVEL", "minimum level of log messages"
-        ),
-    )
-    otel_endpoint: str = field(
-        default="",
-        metadata=about(
-            parse_url, "URL", "send traces and metrics to this OpenTelemetry collector (OTLP/HTTP)"
-        ),
-    )
-    warnings: tuple[str, ...] = ()
-    origins: Mapping[str, SettingSource] = field(default_factory=lambda: MappingProxyType({}))
+    warnings: tuple[str, ...]
+    origins: Mapping[str, SettingSource]
 
     @property
     def fronts(self) -> dict[str, Address]:
         """Return the addresses of the enabled fronts by name."""
-        found = {name: getattr(self, f"front_{name.replace('-', '_')}") for name in FRONTS}
+        found = {name: getattr(self, key) for name, key in FRONTS.items()}
         return {name: address for name, address in found.items() if address is not None}
 
     @property
@@ -829,24 +668,19 @@ class Config:
 
     def rows(self) -> list[Row]:
         """Return all settings in their defined order."""
-        return [
-            Row(
-                entry.key, self._shown(entry), self.origins.get(entry.key, SettingSource("default"))
-            )
-            for entry in SETTINGS
-        ]
+        return [Row(entry.key, self._shown(entry), self.origins[entry.key]) for entry in SETTINGS]
 
     def to_json(self) -> str:
         """Return all settings and their sources as a JSON object."""
         shown = {
-            row.key: {"value": self._plain(row.key), "origin": str(row.origin)}
-            for row in self.rows()
+            entry.key: {"value": self._plain(entry), "origin": str(self.origins[entry.key])}
+            for entry in SETTINGS
         }
         return json.dumps(shown, indent=2)
 
     def _shown(self, entry: Setting) -> str:
         value = getattr(self, entry.key)
-        if entry.is_hidden:
+        if entry.is_secret:
             unit = "of them" if isinstance(value, tuple) else "characters"
             return f"(hidden, {len(value)} {unit})" if value else ""
         if isinstance(value, Mapping):
@@ -857,37 +691,21 @@ class Config:
             return ",".join(value)
         return "" if value is None else str(value)
 
-    def _plain(self, key: str) -> object:
-        value = getattr(self, key)
+    def _plain(self, entry: Setting) -> object:
+        value = getattr(self, entry.key)
         if isinstance(value, Mapping):
             return {node: str(address) for node, address in value.items()}
         if isinstance(value, int):
             return value
-        return self._shown(_BY_KEY[key]) or None
+        return self._shown(entry) or None
 
 
-def _settings() -> tuple[Setting, ...]:
-    found = []
-    for entry in dataclasses.fields(Config):
-        if "setting" in entry.metadata:
-            bare: Setting = entry.metadata["setting"]
-            flag = "--" + entry.name.replace("_", "-") if bare.flag == "" else bare.flag
-            found.append(bare._replace(key=entry.name, flag=flag))
-    return tuple(found)
-
-
-SETTINGS = _settings()
-_BY_KEY = {entry.key: entry for entry in SETTINGS}
-
-
-def _default_of(entry: dataclasses.Field[Any]) -> Any:
-    if entry.default_factory is not dataclasses.MISSING:
-        return entry.default_factory()
-    return entry.default
-
-
-# By key; REQUIRED without a default.
-DEFAULTS = {entry.name: _default_of(entry) for entry in dataclasses.fields(Config)}
+SETTINGS: tuple[Setting, ...] = tuple(
+    entry.metadata["setting"]._replace(key=entry.name)
+    for entry in dataclasses.fields(Config)
+    if "setting" in entry.metadata
+)
+DEFAULTS = {entry.key: entry.default for entry in SETTINGS}
 
 
 def load(
@@ -912,38 +730,36 @@ def load(
         file = Path(environ[ENVIRONMENT_PREFIX + "CONFIG"])
     table = {} if file is None else _read_table(file, problems)
     problems.extend(
-        f"{key} (file {file}) is an unknown setting{_did_you_mean(key, _BY_KEY, '')}"
-        for key in sorted(set(table) - _BY_KEY.keys())
+        f"{key} (file {file}) is an unknown setting{_did_you_mean(key)}"
+        for key in sorted(table.keys() - DEFAULTS.keys())
     )
     warnings.extend(_misspelt(environ))
     warnings.extend(_exposed(table, file))
 
-    values: dict[str, Any] = {}
-    origins: dict[str, SettingSource] = {}
-    address = _given(_BY_KEY["front_session_queue"], flags, environ, table, file)
-    borrowed = _borrowed(environ, is_on=address is not None)
+    values = dict(DEFAULTS)
+    origins = dict.fromkeys(DEFAULTS, SettingSource("default"))
+    given = {entry.key: _given(entry, flags, environ, table, file) for entry in SETTINGS}
+    fallbacks = _fallbacks(environ, is_on=given["front_session_queue"] is not None)
     for entry in SETTINGS:
-        given = _given(entry, flags, environ, table, file)
-        parse = entry.parse
-        if given is None and (lent := borrowed.get(entry.key)) is not None:
-            parse = lent.parse
-            given = environ[lent.variable], SettingSource("environment", lent.variable)
-        if given is None:
-            origins[entry.key] = SettingSource("default")
-            if DEFAULTS[entry.key] is REQUIRED:
+        key, parse = entry.key, entry.parse
+        if (found := given[key]) is not None:
+            raw, origin = found
+        elif key in fallbacks:
+            variable, parse = fallbacks[key]
+            raw, origin = environ[variable], SettingSource("environment", variable)
+        else:
+            if entry.default is REQUIRED:
                 problems.append(_missing(entry))
             continue
-        raw, origin = given
-        origins[entry.key] = origin
+        origins[key] = origin
         try:
-            value = parse(raw)
+            values[key] = parse(raw)
         except ValueError as error:
-            shown = "its value" if entry.is_hidden else _quoted(raw)
-            problems.append(f"{entry.key}: {shown} ({origin}) {error}")
-            continue
-        if entry.is_path and origin.kind == "file" and file is not None:
-            value = file.parent / value
-        values[entry.key] = value
+            shown = "its value" if entry.is_secret else _quoted(raw)
+            problems.append(f"{key}: {shown} ({origin}) {error}")
+        # A relative path in a file is relative to the folder of that file.
+        if isinstance(values[key], Path) and origin.kind == "file" and file is not None:
+            values[key] = file.parent / values[key]
 
     if not problems:
         _settle(values, origins, problems, warnings)
@@ -959,40 +775,34 @@ def _settle(
     warnings: list[str],
 ) -> None:
     """Check settings that depend on each other, and derive missing ones."""
-
-    def value_of(key: str) -> Any:
-        return values.get(key, DEFAULTS[key])
-
-    peers = {node: at for node, at in value_of("peers").items() if node != values["node"]}
-    if value_of("advertise_listen") is None:
-        listen: Address = value_of("listen")
+    peers = {node: at for node, at in values["peers"].items() if node != values["node"]}
+    if values["advertise_listen"] is None:
+        listen: Address = values["listen"]
         host = socket.gethostname() if listen.is_wildcard else listen.host
-        here = value_of("peers").get(values["node"], Address(host, listen.port))
+        here = values["peers"].get(values["node"], Address(host, listen.port))
         values["advertise_listen"] = here
         origins["advertise_listen"] = SettingSource("derived", "from peers or listen")
     values["peers"] = MappingProxyType(peers)
-    if not peers and "bootstrap" not in values:
+    if not peers and origins["bootstrap"].kind == "default":
         values["bootstrap"] = True
         origins["bootstrap"] = SettingSource("derived", "no peers")
-    if len(peers) % 2 == 1 and value_of("bootstrap"):
+    if len(peers) % 2 == 1 and values["bootstrap"]:
         warnings.append(
             f"peers: {len(peers) + 1} nodes survive no more failures than {len(peers)}; "
             "use an odd number"
         )
-    _settle_secret(values, origins, problems, warnings, peers, value_of("listen"))
-
-    _check_access(value_of, origins, problems)
+    _settle_secret(values, origins, problems, warnings)
+    _check_access(values, origins, problems)
     has_https = _settle_tls(values, origins, problems)
 
-    if value_of("front_session_queue") is not None and value_of("front_session_queue_active") == 1:
+    if values["front_session_queue"] is not None and values["front_session_queue_active"] == 1:
         warnings.append(
             "front_session_queue_active: with 1, visitors that join late in a batch can lose "
             "their access at the next step; use 2 or more"
         )
 
-    heartbeat_ms, least_ms, most_ms = (
-        value_of(key) for key in ("heartbeat_ms", "election_min_ms", "election_max_ms")
-    )
+    heartbeat_ms = values["heartbeat_ms"]
+    least_ms, most_ms = values["election_min_ms"], values["election_max_ms"]
     if least_ms < 3 * heartbeat_ms:
         problems.append(
             f"election_min_ms: {least_ms} ({origins['election_min_ms']}) is less than three "
@@ -1006,8 +816,8 @@ def _settle(
             f"{least_ms * 3 // 2}"
         )
 
-    if not value_of("advertise_http"):
-        http: Address = value_of("http")
+    if not values["advertise_http"]:
+        http: Address = values["http"]
         host = socket.gethostname() if http.is_wildcard else http.host
         scheme = "https" if has_https else "http"
         values["advertise_http"] = f"{scheme}://{Address(host, http.port)}"
@@ -1026,7 +836,7 @@ def _settle_tls(
     values: Mapping[str, Any], origins: Mapping[str, SettingSource], problems: list[str]
 ) -> bool:
     """Check the files for TLS; return whether the HTTP API uses it."""
-    given = {key for key in _BY_KEY if "tls_" in key and key in values}
+    given = {key for key, value in values.items() if "tls_" in key and value is not None}
     if (peers := given & {"tls_cert", "tls_key", "tls_ca"}) and len(peers) < 3:
         problems.append(
             f"{', '.join(sorted(peers))}: TLS between peers needs tls_cert, tls_key and tls_ca; "
@@ -1046,16 +856,16 @@ def _settle_tls(
 
 
 def _check_access(
-    value_of: Callable[[str], Any], origins: Mapping[str, SettingSource], problems: list[str]
+    values: Mapping[str, Any], origins: Mapping[str, SettingSource], problems: list[str]
 ) -> None:
     """Check that other machines cannot do everything, unless this is intended."""
-    if bool(value_of("jwt_issuers")) != (value_of("jwt_keys") is not None):
+    if bool(values["jwt_issuers"]) != (values["jwt_keys"] is not None):
         problems.append("jwt_issuers: needs jwt_keys, and the reverse; give both or none")
-    if not value_of("access"):
-        is_protected = value_of("insecure") or value_of("http_tls_client_ca") is not None
-        if not value_of("http").is_loopback and not is_protected:
+    if not values["access"]:
+        is_protected = values["insecure"] or values["http_tls_client_ca"] is not None
+        if not values["http"].is_loopback and not is_protected:
             problems.append(
-                f"http: every machine that can reach {value_of('http')} could do everything; set access to on "
+                f"http: every machine that can reach {values['http']} could do everything; set access to on "
                 "(tokens are then required: see coterie tokens root --help), or insecure to on if only trusted "
                 "machines can reach it"
             )
@@ -1064,8 +874,8 @@ def _check_access(
         problems.append(
             "access: needs a secret, from which the root token is derived; set secret_file (or COTERIE_SECRET)"
         )
-    fronts = [name for name in FRONTS if value_of(f"front_{name.replace('-', '_')}") is not None]
-    if set(fronts) - {"postgres"} and not value_of("front_role"):
+    fronts = [name for name, key in FRONTS.items() if values[key] is not None]
+    if set(fronts) - {"postgres"} and not values["front_role"]:
         problems.append(
             f"front_role: not set, but the clients of {fronts[0]} have no tokens; set the role whose rights "
             "they have"
@@ -1077,15 +887,13 @@ def _settle_secret(
     origins: dict[str, SettingSource],
     problems: list[str],
     warnings: list[str],
-    peers: Mapping[str, Address],
-    listen: Address,
 ) -> None:
     """Set the secret in `values` from the secret itself or from its file, whichever source has
     priority.
     """
     ranks = ("flag", "environment", "file")
-    keys: tuple[str, ...] = values.get("secret", ())
-    path: Path | None = values.get("secret_file")
+    keys: tuple[str, ...] = values["secret"]
+    path: Path | None = values["secret_file"]
     if keys and path is not None:
         here, there = origins["secret"], origins["secret_file"]
         if here.kind == there.kind:
@@ -1107,16 +915,16 @@ def _settle_secret(
             return
         origins["secret"] = SettingSource("file", str(path))
     if not keys:
-        strangers = [at for at in (listen, *peers.values()) if not at.is_loopback]
-        if strangers:
+        peers = values["peers"]
+        if remote := [at for at in (values["listen"], *peers.values()) if not at.is_loopback]:
             problems.append(
-                f"secret: not set, but other machines can reach {strangers[0]}; "
+                f"secret: not set, but other machines can reach {remote[0]}; "
                 "set secret_file (or COTERIE_SECRET) to the same secret on all nodes"
             )
             return
         # This is not a secret, so it is only used on the loopback interface. It keeps the nodes of
         # two clusters on one machine apart.
-        keys = (f"loopback-only of {values.get('cluster', 'coterie')}",)
+        keys = (f"loopback-only of {values['cluster']}",)
         origins["secret"] = SettingSource("derived", "loopback only")
         if peers:
             warnings.append(
@@ -1137,20 +945,19 @@ def _given(
     flag = flags.get(entry.key)
     if entry.flag is not None and flag is not None and flag != ():
         return flag, SettingSource("flag", entry.flag)
-    variable = ENVIRONMENT_PREFIX + entry.key.upper()
-    if environ.get(variable):
-        return environ[variable], SettingSource("environment", variable)
+    if environ.get(entry.variable):
+        return environ[entry.variable], SettingSource("environment", entry.variable)
     if entry.key in table:
         return table[entry.key], SettingSource("file", str(file))
     return None
 
 
-def _borrowed(environ: Mapping[str, str], *, is_on: bool) -> dict[str, FallbackSetting]:
+def _fallbacks(environ: Mapping[str, str], *, is_on: bool) -> dict[str, FallbackSetting]:
     """Return the variables of session-queue that apply, by setting."""
-    lent = {key: lent for key, lent in SESSION_QUEUE.items() if environ.get(lent.variable)}
+    found = {key: each for key, each in SESSION_QUEUE.items() if environ.get(each.variable)}
     # PORT alone is not sufficient, because many platforms set it.
     needed = (key for key in SESSION_QUEUE if key != "front_session_queue_secret")
-    return lent if is_on or all(key in lent for key in needed) else {}
+    return found if is_on or all(key in found for key in needed) else {}
 
 
 def _read_table(file: Path, problems: list[str]) -> dict[str, object]:
@@ -1168,7 +975,7 @@ def _read_table(file: Path, problems: list[str]) -> dict[str, object]:
 
 def _exposed(table: Mapping[str, object], file: Path | None) -> list[str]:
     """Return warnings about secrets in a file that other users can read."""
-    hidden = sorted(entry.key for entry in SETTINGS if entry.is_hidden and entry.key in table)
+    hidden = sorted(entry.key for entry in SETTINGS if entry.is_secret and entry.key in table)
     if not hidden or file is None or not file.stat().st_mode & 0o044:
         return []
     keys = ", ".join(hidden)
@@ -1184,16 +991,15 @@ def _misspelt(environ: Mapping[str, str]) -> list[str]:
     found = []
     for variable in sorted(environ):
         key = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-        if key == variable.lower() or key in _BY_KEY or key.upper() in OTHER_VARIABLES:
+        if key == variable.lower() or key in DEFAULTS or key.upper() in OTHER_VARIABLES:
             continue
-        cure = _did_you_mean(key, _BY_KEY, ENVIRONMENT_PREFIX)
-        if cure:
+        if cure := _did_you_mean(key, ENVIRONMENT_PREFIX):
             found.append(f"{variable} is an unknown setting and was ignored{cure}")
     return found
 
 
-def _did_you_mean(key: str, known: Iterable[str], prefix: str) -> str:
-    near = difflib.get_close_matches(key, list(known), n=1, cutoff=0.7)
+def _did_you_mean(key: str, prefix: str = "") -> str:
+    near = difflib.get_close_matches(key, DEFAULTS, n=1, cutoff=0.7)
     if not near:
         return ""
     word = prefix + (near[0].upper() if prefix else near[0])
@@ -1201,9 +1007,18 @@ def _did_you_mean(key: str, known: Iterable[str], prefix: str) -> str:
 
 
 def _missing(entry: Setting) -> str:
-    variable = ENVIRONMENT_PREFIX + entry.key.upper()
     flag = f"{entry.flag} {entry.shape}, " if entry.flag else ""
-    return f'{entry.key}: missing ({entry.meaning}); set {flag}{variable} or {entry.key} = "…"'
+    return (
+        f'{entry.key}: missing ({entry.meaning}); set {flag}{entry.variable} or {entry.key} = "…"'
+    )
+
+
+def reason_of(error: OSError) -> str:
+    """Return the system's message for an error, without the details that libraries add to it."""
+    # Errors of name resolution have negative numbers.
+    if error.errno and error.errno > 0:
+        return os.strerror(error.errno).lower()
+    return error.strerror or str(error)
 
 
 def _quoted(raw: object) -> str:
@@ -1211,7 +1026,3 @@ def _quoted(raw: object) -> str:
         raw = ",".join(map(str, raw))
     text = str(raw) if isinstance(raw, (str, Path)) else repr(raw)
     return f'"{text}"' if len(text) <= 80 else f'"{text[:77]}…"'
-
-
-def _is_text(raw: object) -> TypeGuard[str]:
-    return isinstance(raw, str)
