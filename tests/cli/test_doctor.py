@@ -227,10 +227,9 @@ async def test_a_node_that_does_not_run_is_checked(tmp_path: Path) -> None:
     assert "cluster" not in found
 
 
-def test_a_running_cluster_is_checked(tmp_path: Path) -> None:
+def test_a_running_cluster_is_checked(shell: Shell) -> None:
     """With its endpoints only; the exit code is 0."""
-    with serving() as endpoint:
-        ran = Shell(endpoint, tmp_path).line("coterie doctor -o json")
+    ran = shell.line("coterie doctor -o json")
     found = {each["check"]: each["state"] for each in json.loads(ran.out)["findings"]}
     assert (ran.code, found["cluster"], found["clock"]) == (0, "ok", "ok")
 

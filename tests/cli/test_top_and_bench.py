@@ -47,20 +47,18 @@ def test_top_without_a_cluster() -> None:
     assert (ran.code, ran.out.strip()) == (4, "no node responds")
 
 
-def test_top_shows_nodes_tubes_and_locks(tmp_path: Path) -> None:
+def test_top_shows_nodes_tubes_and_locks(shell: Shell) -> None:
     """As text or JSON; the second update has rates."""
-    with serving() as endpoint:
-        shell = Shell(endpoint, tmp_path)
-        shell.line("coterie jobs put mail hello")
-        ran = shell.line("coterie top --count 1")
-        assert "leader n1, term 1" in ran.out
-        assert "\nmail " in ran.out
-        assert max(map(len, ran.out.splitlines())) <= 80
-        ran = shell.line("coterie top --count 2 --interval 100ms -o json")
-        first, second = (json.loads(line) for line in ran.out.splitlines())
-        assert (first["nodes"][0]["requests_per_s"], first["tubes"][0]["ready"]) == (None, 1)
-        assert second["nodes"][0]["applied"] >= first["nodes"][0]["applied"]
-        assert "\x1b" not in ran.out
+    shell.line("coterie jobs put mail hello")
+    ran = shell.line("coterie top --count 1")
+    assert "leader n1, term 1" in ran.out
+    assert "\nmail " in ran.out
+    assert max(map(len, ran.out.splitlines())) <= 80
+    ran = shell.line("coterie top --count 2 --interval 100ms -o json")
+    first, second = (json.loads(line) for line in ran.out.splitlines())
+    assert (first["nodes"][0]["requests_per_s"], first["tubes"][0]["ready"]) == (None, 1)
+    assert second["nodes"][0]["applied"] >= first["nodes"][0]["applied"]
+    assert "\x1b" not in ran.out
 
 
 def test_percentiles_use_the_nearest_rank() -> None:
@@ -71,32 +69,29 @@ def test_percentiles_use_the_nearest_rank() -> None:
     assert percentile_ms([], 0.5) is None
 
 
-def test_bench_measures_and_cleans_up(tmp_path: Path) -> None:
+def test_bench_measures_and_cleans_up(shell: Shell) -> None:
     """All operations, without errors."""
-    with serving() as endpoint:
-        shell = Shell(endpoint, tmp_path)
-        ran = shell.line("coterie bench mixed --clients 4 --names 2 --duration 300ms --yes -o json")
-        found = json.loads(ran.out)
-        assert (ran.code, found["errors"]) == (0, {})
-        assert {row["operation"] for row in found["rows"]} == {
-            "acquire",
-            "release",
-            "put",
-            "reserve",
-            "delete",
-        }
-        assert all(row["p50_ms"] <= row["p99_ms"] <= row["max_ms"] for row in found["rows"])
-        assert "Warning: The benchmark writes to the cluster" in ran.err
-        for left in ("sessions list", "locks list"):
-            assert shell.line(f"coterie {left} -o name").out == ""
-        tubes = json.loads(shell.line("coterie jobs tubes -o json").out)
-        assert tubes["totals"]["jobs"] == 0
+    ran = shell.line("coterie bench mixed --clients 4 --names 2 --duration 300ms --yes -o json")
+    found = json.loads(ran.out)
+    assert (ran.code, found["errors"]) == (0, {})
+    assert {row["operation"] for row in found["rows"]} == {
+        "acquire",
+        "release",
+        "put",
+        "reserve",
+        "delete",
+    }
+    assert all(row["p50_ms"] <= row["p99_ms"] <= row["max_ms"] for row in found["rows"])
+    assert "Warning: The benchmark writes to the cluster" in ran.err
+    for left in ("sessions list", "locks list"):
+        assert shell.line(f"coterie {left} -o name").out == ""
+    tubes = json.loads(shell.line("coterie jobs tubes -o json").out)
+    assert tubes["totals"]["jobs"] == 0
 
 
-def test_bench_needs_a_confirmation(tmp_path: Path) -> None:
+def test_bench_needs_a_confirmation(shell: Shell) -> None:
     """In a pipe, this is --yes."""
-    with serving() as endpoint:
-        ran = Shell(endpoint, tmp_path).line("coterie bench locks")
+    ran = shell.line("coterie bench locks")
     assert (ran.code, "add --yes" in ran.err) == (2, True)
 
 

@@ -7,7 +7,6 @@ import json
 import os
 import pty
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -31,12 +30,10 @@ class Terminal:
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
-    """Yield a shell with a session."""
-    with serving() as endpoint:
-        made = Shell(endpoint, tmp_path)
-        made.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
-        yield made
+def shell(shell: Shell) -> Shell:
+    """Return a shell with a session."""
+    shell.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
+    return shell
 
 
 @pytest.mark.parametrize(

@@ -3,54 +3,45 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
-import pytest
 from aiohttp import web
 
-from coterie.cli.watch import Watch
-from tests.cli.machine import Shell, serving
+from tests.cli.machine import Shell
+from tests.cli.running import finish
 
 
-def test_events_are_shown_after_a_position(tmp_path: Path) -> None:
+def test_events_are_shown_after_a_position(shell: Shell) -> None:
     """With filters, in the chosen format, up to the limit."""
-    with serving() as endpoint:
-        shell = Shell(endpoint, tmp_path)
-        shell.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
-        shell.line("TOKEN=$(coterie locks acquire orders -o name)")
-        shell.line("coterie locks release orders --token $TOKEN")
-        shell.line("coterie jobs put mail hello")
-        ran = shell.line("coterie watch /locks/ --after 1 --count 2 -o json")
-        told = [json.loads(line) for line in ran.out.splitlines()]
-        assert [(each["what"], each["path"]) for each in told] == [
-            ("granted", "/locks/orders"),
-            ("released", "/locks/orders"),
-        ]
-        ran = shell.line("coterie watch /locks/ --after 1 --what released --count 1")
-        assert ran.out.split("\t")[1:3] == ["released", "/locks/orders"]
-        assert shell.line("coterie watch /tubes/ --after 1 --count 1 -o name").out == (
-            "/tubes/mail/jobs/1\n"
-        )
+    shell.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
+    shell.line("TOKEN=$(coterie locks acquire orders -o name)")
+    shell.line("coterie locks release orders --token $TOKEN")
+    shell.line("coterie jobs put mail hello")
+    ran = shell.line("coterie watch /locks/ --after 1 --count 2 -o json")
+    told = [json.loads(line) for line in ran.out.splitlines()]
+    assert [(each["what"], each["path"]) for each in told] == [
+        ("granted", "/locks/orders"),
+        ("released", "/locks/orders"),
+    ]
+    ran = shell.line("coterie watch /locks/ --after 1 --what released --count 1")
+    assert ran.out.split("\t")[1:3] == ["released", "/locks/orders"]
+    assert shell.line("coterie watch /tubes/ --after 1 --count 1 -o name").out == (
+        "/tubes/mail/jobs/1\n"
+    )
 
 
-def test_too_few_events_end_with_1(tmp_path: Path) -> None:
+def test_too_few_events_end_with_1(shell: Shell) -> None:
     """Without --count, the exit code is 0."""
-    with serving() as endpoint:
-        shell = Shell(endpoint, tmp_path)
-        assert shell.line("coterie watch /locks/ --for 1ms --count 1").code == 1
-        assert shell.line("coterie watch /locks/ --for 1ms").code == 0
+    assert shell.line("coterie watch /locks/ --for 1ms --count 1").code == 1
+    assert shell.line("coterie watch /locks/ --for 1ms").code == 0
 
 
-def test_an_invalid_path_is_refused(tmp_path: Path) -> None:
+def test_an_invalid_path_is_refused(shell: Shell) -> None:
     """With the message of the node."""
-    with serving() as endpoint:
-        ran = Shell(endpoint, tmp_path).line("coterie watch locks")
-        assert (ran.code, "write /locks/" in ran.err) == (2, True)
+    ran = shell.line("coterie watch locks")
+    assert (ran.code, "write /locks/" in ran.err) == (2, True)
 
 
-async def test_a_broken_stream_is_resumed(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+async def test_a_broken_stream_is_resumed() -> None:
     """At the next node; missing events are reported."""
     asked: list[str | None] = []
 
@@ -80,21 +71,20 @@ async def test_a_broken_stream_is_resumed(
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()
         host, port = runner.addresses[0][:2]
-        watching = Watch(endpoints=(f"http://{host}:{port}",), count=3, output="json")
-        assert await watching.run() == 0
+        code, out, err = await finish(
+            "watch", "--endpoints", f"{host}:{port}", "--count", "3", "-o", "json"
+        )
     finally:
         await runner.cleanup()
-    assert asked == [None, "9"]
-    shown = capsys.readouterr()
-    assert [json.loads(line)["what"] for line in shown.out.splitlines()] == [
+    assert (code, asked) == (0, [None, "9"])
+    assert [json.loads(line)["what"] for line in out.splitlines()] == [
         "granted",
         "resync",
         "granted",
     ]
-    assert "events after 9 are no longer available; resuming at 30" in shown.err
+    assert "events after 9 are no longer available; resuming at 30" in err
 
 
-async def test_an_unreachable_cluster_ends_with_4() -> None:
+def test_an_unreachable_cluster_ends_with_4(shell: Shell) -> None:
     """After the timeout."""
-    watching = Watch(endpoints=("http://127.0.0.1:1",), timeout_ms=1)
-    assert await watching.run() == 4
+    assert shell.line("coterie watch --endpoints 127.0.0.1:1 --timeout 10ms").code == 4

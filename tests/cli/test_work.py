@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,13 +13,6 @@ import pytest
 from coterie import SyncClient
 from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish
-
-
-@pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
-    """Yield a shell with a cluster."""
-    with serving() as endpoint:
-        yield Shell(endpoint, tmp_path)
 
 
 def work(shell: Shell, *words: str) -> list[str]:

@@ -9,12 +9,13 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 import click
+import msgspec
 
 from coterie.cli import exits, rendering
 from coterie.cli.options import (
@@ -50,7 +51,7 @@ Exit codes: 0 success, 1 the file cannot be written, or is not a complete backup
 """
 
 
-class _Group(click.Group):
+class _BackupGroup(click.Group):
     """A group whose first command can be omitted."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -60,7 +61,7 @@ class _Group(click.Group):
         return super().parse_args(ctx, args)
 
 
-@click.group("backup", cls=_Group, epilog=EPILOG)
+@click.group("backup", cls=_BackupGroup, epilog=EPILOG)
 def command() -> None:
     """Back up a running cluster, and check backups.
 
@@ -106,8 +107,6 @@ def create(
 @format_option
 def verify(file: Path, output: str | None) -> None:
     """Check that FILE can be restored, and show its contents."""
-    import msgspec
-
     from coterie.node.restoring import read_backup
     from coterie.replication.backups import BackupInvalid
 
@@ -128,12 +127,8 @@ def verify(file: Path, output: str | None) -> None:
         "bytes": file.stat().st_size,
         "contents": {key: count for key, count in counts.items() if count},
     }
-    if output in {"json", "yaml"}:
-        click.echo(rendering.dump(fields, output))
-    elif output == "name":
-        click.echo(info.cluster)
-    else:
-        click.echo(rendering.detail(fields, rendering.format_of(output)))
+    text = rendering.detail(fields, rendering.format_of(output))
+    rendering.echo(output, fields, name=info.cluster, text=text)
 
 
 def _back_up(
@@ -151,7 +146,7 @@ def _back_up(
             info, size, file = _save(file, endpoints, started_s + timeout_s, is_folder=is_folder)
             if keep is not None:
                 _delete_old(file.parent, info.cluster, keep)
-    except _Failed as error:
+    except _DownloadFailed as error:
         echo_err(f"coterie backup: {error}; nothing was saved")
         return exits.UNAVAILABLE
     except OSError as error:
@@ -164,7 +159,7 @@ def _back_up(
     return exits.DONE
 
 
-class _Failed(Exception):
+class _DownloadFailed(Exception):
     """No node has sent a complete backup."""
 
 
@@ -215,7 +210,7 @@ def _download(
         until_s: start no attempt after this monotonic time, except for the first one at each node.
 
     Raises:
-        _Failed: none of them did.
+        _DownloadFailed: none of them did.
         OSError: the file cannot be written.
     """
     from coterie.replication.backups import BackupInvalid, BackupReader
@@ -229,15 +224,15 @@ def _download(
                     reader.feed(piece)
                     file.write(piece)
                 return reader.finish(), reader.size
-            except (BackupInvalid, _Failed) as error:
+            except (BackupInvalid, _DownloadFailed) as error:
                 failures.append(str(error))
             if reader.size:
                 if not file.seekable():
-                    raise _Failed(failures[-1])
+                    raise _DownloadFailed(failures[-1])
                 file.seek(0)
                 file.truncate()
         if time.monotonic() >= until_s:
-            raise _Failed("; ".join(failures))
+            raise _DownloadFailed("; ".join(failures))
         time.sleep(PAUSE_S)
 
 
@@ -245,7 +240,7 @@ def _pieces(url: str) -> Iterator[bytes]:
     """Request a backup from one node.
 
     Raises:
-        _Failed: the node cannot send one, or the connection was closed.
+        _DownloadFailed: the node cannot send one, or the connection was closed.
     """
     import http.client
     import urllib.error
@@ -254,20 +249,18 @@ def _pieces(url: str) -> Iterator[bytes]:
     opener = urllib.request.build_opener(
         urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls_context())
     )
-    read: Callable[[int], bytes]
     try:
-        request = urllib.request.Request(f"{url}/v1/cluster/backup", headers=authorization())  # noqa: S310 - as above
+        request = urllib.request.Request(f"{url}/v1/cluster/backup", headers=authorization())  # noqa: S310 - endpoints are http or https
         with opener.open(request, timeout=SILENCE_S_MAX) as response:
-            read = response.read1
-            while piece := read(PIECE_BYTES):
+            while piece := response.read1(PIECE_BYTES):
                 yield piece
     except urllib.error.HTTPError as error:
         with error, contextlib.suppress(ValueError, KeyError, TypeError):
-            raise _Failed(f"{url}: {json.load(error)['detail']}") from None
-        raise _Failed(f"{url}: {error}") from None
+            raise _DownloadFailed(f"{url}: {json.load(error)['detail']}") from None
+        raise _DownloadFailed(f"{url}: {error}") from None
     except (OSError, http.client.HTTPException) as error:
         reason = error.reason if isinstance(error, urllib.error.URLError) else error
-        raise _Failed(f"{url}: {str(reason) or type(error).__name__}") from None
+        raise _DownloadFailed(f"{url}: {str(reason) or type(error).__name__}") from None
 
 
 def _time_of(info: BackupInfo) -> str:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import click
 
-from coterie.cli.verbs import CliParameter, Verb, command_alone, option, standard_input
+from coterie.cli.verbs import CliParameter, Verb, command_alone, option, read_input
 
 
 def read_commands(values: dict[str, Any]) -> dict[str, Any]:
@@ -19,10 +18,7 @@ def read_commands(values: dict[str, Any]) -> dict[str, Any]:
     """
     file = values["commands"]
     try:
-        text = standard_input("FILE -") if file == "-" else Path(file).read_bytes()
-        commands = parse_commands(text.decode())
-    except OSError as error:
-        raise click.BadParameter(f"{file}: {error.strerror}", param_hint="FILE") from None
+        commands = parse_commands(read_input(file, "FILE").decode())
     except ValueError as error:
         raise click.BadParameter(f"{file}: {error}", param_hint="FILE") from None
     return {**values, "commands": commands}

@@ -10,7 +10,8 @@ import contextlib
 import json
 import math
 import sys
-from collections.abc import Awaitable, Callable
+from collections import Counter
+from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -19,15 +20,17 @@ import click
 from coterie.cli import exits
 from coterie.cli.options import (
     Duration,
+    async_client,
     cluster_options,
     echo_err,
     exit_with,
     output_option,
     setting,
     timeout_option,
-    tls_context,
 )
 from coterie.cli.rendering import table
+from coterie.client.core import Request, new_key, path_of
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
@@ -64,7 +67,7 @@ class Measurements:
     """
 
     times_s: dict[str, list[float]] = field(default_factory=dict)
-    errors: dict[str, int] = field(default_factory=dict)
+    errors: Counter[str] = field(default_factory=Counter)
 
     def rows(self, seconds: float) -> list[dict[str, Any]]:
         """Return the count, throughput and latencies of each operation."""
@@ -126,10 +129,7 @@ def command(
         if not click.confirm("Continue?", err=True):
             exit_with(exits.REFUSED)
     bench = Bench(mix=mix, clients=clients, names=names, seconds=seconds)
-    try:
-        exit_with(asyncio.run(bench.run(endpoints, output, timeout_ms)))
-    except KeyboardInterrupt:
-        exit_with(exits.INTERRUPTED)
+    exit_with(asyncio.run(bench.run(endpoints, output, timeout_ms)))
 
 
 class Bench:
@@ -145,33 +145,22 @@ class Bench:
 
     async def run(self, endpoints: tuple[str, ...], output: str, timeout_ms: int) -> int:
         """Run the benchmark, print the results, clean up, and return the exit code."""
-        from coterie.client.aio import Client
-        from coterie.client.core import new_key
-        from coterie.errors import CoterieError
-
         prefix = f"coterie-bench-{new_key()[:6]}"
         async with contextlib.AsyncExitStack() as stack:
             # A client stays at its first endpoint: use a different one for each.
             clients = [
                 await stack.enter_async_context(
-                    Client(
-                        (*endpoints[at:], *endpoints[:at]),
-                        timeout_ms=timeout_ms,
-                        tls=tls_context(),
-                    )
+                    async_client(endpoints[at:] + endpoints[:at], timeout_ms)
                 )
                 for at in range(len(endpoints))
             ]
-            try:
-                sessions = [
-                    (
-                        await clients[at % len(clients)].open_session(ttl_ms=TTL_MS, name=prefix)
-                    ).session
-                    for at in range(self._client_count)
-                ]
-            except CoterieError as error:
-                echo_err(exits.describe(error, output, command="coterie bench"))
-                return exits.code_of(error)
+            sessions = []
+            with exits.on_error("coterie bench", output):
+                for at in range(self._client_count):
+                    opened = await clients[at % len(clients)].open_session(
+                        ttl_ms=TTL_MS, name=prefix
+                    )
+                    sessions.append(opened.session)
             took_s = await self._measure(clients, sessions, prefix)
         rows = self._measured.rows(took_s)
         if output == "json":
@@ -217,7 +206,7 @@ class Bench:
                 rate = (now - done) / max(now_s - before_s, 1e-3)
                 done, before_s = now, now_s
                 bar = "#" * round(20 * (1 - max(0.0, end_s - now_s) / self._seconds))
-                errors = sum(self._measured.errors.values())
+                errors = self._measured.errors.total()
                 click.echo(
                     f"\r[{bar:<20}] {now} done, {rate:.0f}/s, {errors} errors ", err=True, nl=False
                 )
@@ -226,9 +215,6 @@ class Bench:
 
     async def _renew(self, client: Client, sessions: list[str]) -> None:
         """Renew the sessions until cancelled."""
-        from coterie.client.core import Request
-        from coterie.errors import CoterieError
-
         while True:
             await asyncio.sleep(TTL_MS / 3_000)
             request = Request(
@@ -240,40 +226,35 @@ class Bench:
     async def _work(self, client: Client, session: str, name: str, number: int) -> None:
         has_jobs = self._mix == "jobs" or (self._mix == "mixed" and number % 2 == 1)
         step = self._job if has_jobs else self._lock
-        from coterie.errors import CoterieError
 
         while not self._is_stopping:
             try:
                 await step(client, session, name)
             except CoterieError as error:
-                self._measured.errors[error.code] = self._measured.errors.get(error.code, 0) + 1
+                self._measured.errors[error.code] += 1
 
     async def _lock(self, client: Client, session: str, name: str) -> None:
-        grant = await self._timed("acquire", lambda: client.acquire(session, name, wait_ms=10_000))
-        await self._timed("release", lambda: client.release(session, name, grant.token))
+        grant = await self._timed("acquire", client.acquire(session, name, wait_ms=10_000))
+        await self._timed("release", client.release(session, name, grant.token))
 
     async def _job(self, client: Client, session: str, name: str) -> None:
-        from coterie.client.core import path_of
 
-        await self._timed("put", lambda: _post(client, path_of("tubes", name, "jobs"), body="x"))
+        await self._timed("put", _post(client, path_of("tubes", name, "jobs"), body="x"))
         path = path_of("tubes", name, "reserve")
-        body = await self._timed("reserve", lambda: _post(client, path, session=session))
+        body = await self._timed("reserve", _post(client, path, session=session))
         for job in body["jobs"]:
             path = path_of("jobs", str(job["job"]), "delete")
-            await self._timed("delete", lambda: _post(client, path, token=job["token"]))  # noqa: B023
+            await self._timed("delete", _post(client, path, token=job["token"]))
 
-    async def _timed(self, name: str, request: Callable[[], Awaitable[Any]]) -> Any:
+    async def _timed(self, name: str, request: Awaitable[Any]) -> Any:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        result = await request()
+        result = await request
         self._measured.times_s.setdefault(name, []).append(loop.time() - began_s)
         return result
 
     async def _clean_up(self, client: Client, sessions: list[str], prefix: str) -> None:
         """Close the sessions, which releases their locks and jobs, and delete the remaining jobs."""
-        from coterie.client.core import Request, new_key, path_of
-        from coterie.errors import CoterieError
-
         with contextlib.suppress(CoterieError):
             for session in sessions:
                 await client.close_session(session)
@@ -303,6 +284,5 @@ class Bench:
 
 
 async def _post(client: Client, path: str, **body: object) -> dict[str, Any]:
-    from coterie.client.core import Request, new_key
 
     return (await client.call(Request("POST", path, body, key=new_key()))).body

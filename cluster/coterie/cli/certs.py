@@ -12,14 +12,12 @@ import subprocess
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from coterie.cli import exits
-from coterie.cli.options import exit_with, setting
-
-F = TypeVar("F", bound=Callable[..., Any])
+from coterie.cli.options import F, exit_with, setting, stacked
 
 EPILOG = """
 \b
@@ -89,13 +87,10 @@ class Host(click.ParamType):  # type: ignore[type-arg]
 
 
 def _options(days: int) -> Callable[[F], F]:
-    def add(command: F) -> F:
-        folder = setting(
-            "--dir folder", click.Path(path_type=Path), "certs", "Folder of the files."
-        )
-        return folder(setting("--days", click.IntRange(1, 36_500), days, "Validity.")(command))
-
-    return add
+    return stacked(
+        setting("--dir folder", click.Path(path_type=Path), "certs", "Folder of the files."),
+        setting("--days", click.IntRange(1, 36_500), days, "Validity."),
+    )
 
 
 @click.group("certs", epilog=EPILOG)

@@ -11,6 +11,7 @@ from coterie.cli.completion import completer
 from coterie.cli.lock import hold, holding_options
 from coterie.cli.options import WrapperCommand
 from coterie.cli.primitives.resources import RESOURCES
+from coterie.client.payloads import payload_of
 
 if TYPE_CHECKING:
     from coterie.client.holdings import Claim, HeldBySession
@@ -32,8 +33,6 @@ To issue tickets, and to claim and release by hand: coterie resources --help
 
 def variables(holding: HeldBySession) -> dict[str, str]:
     """Return the environment variables for the ticket; data that is not text is JSON."""
-    from coterie.client.payloads import payload_of
-
     claim = cast("Claim", holding)
     environ = {"COTERIE_RESOURCE": claim.name, "COTERIE_TICKET": claim.ticket}
     if claim.data is not None:

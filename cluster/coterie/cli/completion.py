@@ -8,10 +8,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from urllib.parse import quote
 
 import click
 
-from coterie.cli.options import tls_context
+from coterie.cli.options import blocking_client, tls_context
+from coterie.client.core import DEFAULT_ENDPOINTS, Request, parse_endpoints
+from coterie.errors import CoterieError
 
 SHELLS = ("bash", "zsh", "fish")
 NAMES_MAX = 50
@@ -71,22 +74,14 @@ def _names(source: NameSource, incomplete: str, endpoints: tuple[str, ...] | Non
     Args:
         endpoints: base URLs; None for those of the environment.
     """
-    from urllib.parse import quote
-
-    from coterie.client.blocking import BlockingClient
-    from coterie.client.core import DEFAULT_ENDPOINTS, Request, parse_endpoints
-    from coterie.errors import CoterieError
-
     path = f"{source.path}?consistency=stale&limit={NAMES_MAX}"
     if source.path != "/v1/sessions":  # It has no prefix parameter.
         path += f"&prefix={quote(incomplete, safe='')}"
     try:
-        tls = tls_context()
         if endpoints is None:
             text = os.environ.get("COTERIE_ENDPOINTS") or DEFAULT_ENDPOINTS
-            endpoints = parse_endpoints(text, is_secure=tls is not None)
-        client = BlockingClient(endpoints, timeout_ms=TIMEOUT_MS, tls=tls)
-        body = client.call(Request("GET", path)).body
+            endpoints = parse_endpoints(text, is_secure=tls_context() is not None)
+        body = blocking_client(endpoints, TIMEOUT_MS).call(Request("GET", path)).body
         names = [str(item[source.field]) for item in body[source.items]]
     except (click.UsageError, CoterieError, OSError, ValueError, KeyError, TypeError):
         return []

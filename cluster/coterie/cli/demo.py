@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.options import echo_err, exit_with, setting
+from coterie.cli.options import async_client, echo_err, exit_with, setting
+from coterie.client.responses import LockGrant, OpenedSession
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.cli.local import LocalCluster
     from coterie.client.aio import Client
-    from coterie.client.responses import LockGrant, OpenedSession
 
 EPILOG = """
 The demo starts three nodes in a temporary folder and on free ports, acquires a lock, kills the leader,
@@ -36,14 +37,11 @@ class DemoFailed(Exception):
 def command(pace_s: float) -> None:
     """Show in a few seconds how a cluster survives the loss of its leader."""
     from coterie.cli.local import CannotStart
-    from coterie.errors import CoterieError
 
     try:
         asyncio.run(_tour(pace_s))
     except (CannotStart, CoterieError, DemoFailed, OSError) as error:
         exit_with(1, f"coterie demo: {str(error) or type(error).__name__}")
-    except KeyboardInterrupt:
-        exit_with(130)
 
 
 async def _tour(pace_s: float) -> None:
@@ -188,9 +186,7 @@ class Tour:
 
     def _client(self, name: str) -> Client:
         """Return a client that only uses this node."""
-        from coterie.client.aio import Client
-
-        return Client(self._cluster.members[name].url, timeout_ms=int(STEP_TIMEOUT_S * 1_000))
+        return async_client([self._cluster.members[name].url], int(STEP_TIMEOUT_S * 1_000))
 
     async def _step(self, text: str) -> None:
         if self._number:

@@ -15,10 +15,10 @@ import click
 from coterie.cli.options import echo_err, exit_with, setting
 from coterie.cli.rendering import table
 from coterie.client.core import DEFAULT_ENDPOINTS
+from coterie.client.responses import ClusterState
 
 if TYPE_CHECKING:
     from coterie.cli.local import LocalCluster
-    from coterie.client.responses import ClusterState
 
 EPILOG = """
 \b

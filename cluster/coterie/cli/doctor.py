@@ -26,11 +26,11 @@ from coterie.cli.options import (
 from coterie.cli.rendering import dump, format_of, styled
 from coterie.cli.serve import add_settings, config_option
 from coterie.client.core import DEFAULT_ENDPOINTS, parse_endpoints
+from coterie.client.responses import ClusterState
 from coterie.node import config as settings
 
 if TYPE_CHECKING:
     from coterie.cli.checks import Finding
-    from coterie.client.responses import ClusterState
 
 EPILOG = """
 The command accepts the settings of "coterie serve", as options, environment variables or a file, and

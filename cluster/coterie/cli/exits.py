@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import click
 
-if TYPE_CHECKING:
-    from coterie.errors import CoterieError
+from coterie.errors import CoterieError, Refused
 
 DONE = 0
 REFUSED = 1
@@ -38,8 +39,6 @@ Exit codes of all commands that send requests to the cluster:
 
 def code_of(error: CoterieError, *, is_read: bool = False) -> int:
     """Return the exit code for an error. A read without a response had no effect."""
-    from coterie.errors import Refused
-
     if isinstance(error, Refused):
         if error.status in {404, 410}:
             return NOT_FOUND
@@ -70,7 +69,9 @@ def hint_for(error: CoterieError) -> str | None:
     return None
 
 
-def describe(error: CoterieError, output: str, *, command: str, key: str | None = None) -> str:
+def describe(
+    error: CoterieError, output: str | None, *, command: str, key: str | None = None
+) -> str:
     """Return the message for standard error: text, or one line of JSON for programs.
 
     Args:
@@ -78,8 +79,6 @@ def describe(error: CoterieError, output: str, *, command: str, key: str | None 
         command: the command as the user called it.
         key: Idempotency-Key of the request, with which it can be repeated.
     """
-    from coterie.errors import Refused
-
     if output in {"json", "yaml"}:
         problem: dict[str, object] = {
             "code": error.code,
@@ -102,3 +101,13 @@ def describe(error: CoterieError, output: str, *, command: str, key: str | None 
     if key is not None and not error.definite:
         text += f"\nThe request may have taken effect. To repeat it safely, add: --key {key}"
     return text
+
+
+@contextmanager
+def on_error(command: str, output: str | None = None, *, is_read: bool = False) -> Iterator[None]:
+    """If a request in the block fails, print the error and exit with its code."""
+    try:
+        yield
+    except CoterieError as error:
+        click.echo(describe(error, output, command=command), err=True)
+        sys.exit(code_of(error, is_read=is_read))

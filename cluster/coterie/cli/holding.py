@@ -139,10 +139,10 @@ class HoldingRun:
             return EXIT_UNREACHABLE
         return code
 
-    def _on_state(self, standing: LeaseState) -> None:
-        if standing == "grace":
+    def _on_state(self, state: LeaseState) -> None:
+        if state == "grace":
             self._log("cannot renew the session; stopping the command")
-        elif standing == "held":
+        elif state == "held":
             self._log("the session was renewed again")
         self._guarded.update_deadlines()
 

@@ -143,8 +143,15 @@ class LocalCluster:
         return (*own_command(), "serve", "--config", str(self._settings_file(name)))
 
     def environ_of(self, name: str) -> dict[str, str]:
-        """Return the environment of a node; tests run nodes of other versions."""
-        return _node_environ()
+        """Return the environment of a node; tests override this to run nodes of other versions.
+
+        It has no settings, which would override the node's file, and it has the path of this package.
+        """
+        environ = {
+            key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")
+        }
+        paths = [str(Path(coterie.__file__).parents[1]), *filter(None, [environ.get("PYTHONPATH")])]
+        return environ | {"PYTHONPATH": os.pathsep.join(paths)}
 
     def prepare(self, *, log_level: str = "info") -> None:
         """Write secret and settings, and check that all ports are free.
@@ -311,15 +318,6 @@ def own_command() -> tuple[str, ...]:
     """Return the `coterie` command as the user called it: it may not be on the PATH."""
     script = Path(sys.argv[0])
     return (str(script),) if script.name == "coterie" else (sys.executable, "-m", "coterie")
-
-
-def _node_environ() -> dict[str, str]:
-    """Return the environment without settings, which would override the files of the nodes, and
-    with the path from which this package was imported.
-    """
-    environ = {key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")}
-    paths = [str(Path(coterie.__file__).parents[1]), *filter(None, [environ.get("PYTHONPATH")])]
-    return environ | {"PYTHONPATH": os.pathsep.join(paths)}
 
 
 def _check_free(address: Address) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
@@ -12,12 +12,14 @@ from coterie.cli.completion import completer
 from coterie.cli.options import (
     Duration,
     WrapperCommand,
+    async_client,
     child_environ,
     cluster_options,
+    command_argument,
     echo_err,
     exit_with,
     setting,
-    tls_context,
+    stacked,
 )
 from coterie.cli.primitives.locks import LOCKS
 
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
     from coterie.client.renewer import OnState
     from coterie.client.session import Session
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 EPILOG = """
 \b
@@ -59,41 +60,36 @@ To acquire, release and list locks by hand: coterie locks --help
 """
 
 
-def holding_options(command: F) -> F:
-    """Add the options that `lock`, `semaphore` and `claim` share."""
-    for option in (
-        cluster_options,
-        click.option(
-            "-q",
-            "--quiet",
-            "is_quiet",
-            is_flag=True,
-            help="Print nothing if another client holds it (exit code 75), so that cron sends no mail.",
-        ),
-        setting(
-            "--reach reach_ms",
-            Duration(100, 3_600_000),
-            "10s",
-            "Time limit for connecting to the cluster.",
-        ),
-        setting(
-            "--ttl ttl_ms",
-            Duration(1_000, 30 * 86_400_000),
-            "10s",
-            "How long other clients have to wait if this machine fails.",
-        ),
-        setting(
-            "--wait wait_ms",
-            Duration(0, 3_600_000),
-            "30s",
-            "How long to wait in the queue; 0: do not wait.",
-        ),
-        click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED),
-    ):
-        command = option(command)
-    return command
-
-
+# The options that `lock`, `semaphore` and `claim` share.
+holding_options = stacked(
+    command_argument,
+    setting(
+        "--wait wait_ms",
+        Duration(0, 3_600_000),
+        "30s",
+        "How long to wait in the queue; 0: do not wait.",
+    ),
+    setting(
+        "--ttl ttl_ms",
+        Duration(1_000, 30 * 86_400_000),
+        "10s",
+        "How long other clients have to wait if this machine fails.",
+    ),
+    setting(
+        "--reach reach_ms",
+        Duration(100, 3_600_000),
+        "10s",
+        "Time limit for connecting to the cluster.",
+    ),
+    click.option(
+        "-q",
+        "--quiet",
+        "is_quiet",
+        is_flag=True,
+        help="Print nothing if another client holds it (exit code 75), so that cron sends no mail.",
+    ),
+    cluster_options,
+)
 note_option = setting("--note", None, None, "What it is held for, as text; other clients see it.")
 
 
@@ -122,13 +118,12 @@ def hold(
     # The guard process starts while this one imports the client.
     with Guarded() as guarded:
         from coterie.cli.holding import HoldingRun, HoldRequest
-        from coterie.client.aio import Client
 
         session_name = f"coterie {name} ({os.uname().nodename}, process {os.getpid()})"
         request = HoldRequest(create, variables, command, wait_ms, ttl_ms, session_name, is_quiet)
 
         async def run() -> int:
-            async with Client(endpoints, timeout_ms=reach_ms, tls=tls_context()) as client:
+            async with async_client(endpoints, reach_ms) as client:
                 return await HoldingRun(
                     client,
                     guarded,

@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import os
 import time
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final
 
 import click
 
 from coterie.cli import exits, rendering
 from coterie.cli.options import (
     Duration,
+    blocking_client,
     child_environ,
     cluster_options,
+    cluster_state,
     echo_err,
     exit_with,
-    format_option,
+    request_options,
     setting,
+    stacked,
     timeout_option,
-    tls_context,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from coterie.client.responses import ClusterState, NodeState
+from coterie.client.core import Request, path_of
+from coterie.client.responses import ClusterState, NodeState
+from coterie.errors import CoterieError
 
 EPILOG = """
 A new node starts with an empty data folder, the cluster's secret, and `peers` with at least one member.
@@ -48,15 +48,11 @@ wait_option = setting(
     "10m",
     "Time limit for the node to receive the log; 0 does not wait.",
 )
-
-
-def _options(command: Callable[..., None]) -> Callable[..., None]:
-    return timeout_option()(cluster_options(command))
+_options = stacked(timeout_option(), cluster_options)
 
 
 @click.group("members", epilog=EPILOG, invoke_without_command=True)
-@_options
-@format_option
+@request_options
 @click.pass_context
 def command(
     context: click.Context, timeout_ms: int, endpoints: tuple[str, ...], output: str | None
@@ -73,18 +69,15 @@ def command(
     state = _Members(endpoints, timeout_ms).state()
     names = ("id", "member", "address", "state", "lag", "replaces")
     nodes = [{name: getattr(node, name) for name in names} for node in state.nodes]
-    output = rendering.format_of(output)
-    if output in {"json", "yaml"}:
-        shown = {"cluster": state.cluster, "cluster_id": state.cluster_id, "nodes": nodes}
-        click.echo(rendering.dump(shown, output))
-    elif output == "name":
-        click.echo("\n".join(node.id for node in state.nodes))
-    elif output == "lines":
-        for node in nodes:
-            click.echo("\t".join("" if value is None else str(value) for value in node.values()))
+    rows = [tuple(node.values()) for node in nodes]
+    if rendering.format_of(output) == "lines":
+        text = "\n".join(
+            "\t".join("" if cell is None else str(cell) for cell in row) for row in rows
+        )
     else:
-        head = ("NODE", "MEMBER", "ADDRESS", "STATE", "LAG", "REPLACES")
-        click.echo(rendering.table(head, [tuple(node.values()) for node in nodes]))
+        text = rendering.table(("NODE", "MEMBER", "ADDRESS", "STATE", "LAG", "REPLACES"), rows)
+    shown = {"cluster": state.cluster, "cluster_id": state.cluster_id, "nodes": nodes}
+    rendering.echo(output, shown, name="\n".join(node.id for node in state.nodes), text=text)
 
 
 @command.command("add")
@@ -183,20 +176,12 @@ class _Members:
     """The members, as seen by the first node that responds."""
 
     def __init__(self, endpoints: tuple[str, ...], timeout_ms: int) -> None:
-        from coterie.client.blocking import BlockingClient
-
-        self._client = BlockingClient(endpoints, timeout_ms=timeout_ms, tls=tls_context())
+        self._client = blocking_client(endpoints, timeout_ms)
 
     def state(self) -> ClusterState:
         """Return the state of the cluster; exit if no node responds."""
-        from coterie.client.core import Request, path_of, value_of
-        from coterie.client.responses import ClusterState
-        from coterie.errors import CoterieError
-
-        try:
-            return value_of(self._client.call(Request("GET", path_of("cluster"))), ClusterState)
-        except CoterieError as error:
-            _fail(error)
+        with exits.on_error("coterie members"):
+            return cluster_state(self._client)
 
     def node(self, name: str) -> NodeState | None:
         """Return a node, if it is a member."""
@@ -211,14 +196,12 @@ class _Members:
             may_be_missing: an unknown node is not an error: the client repeats a request whose response was
                 lost.
         """
-        from coterie.client.core import Request, path_of
-        from coterie.errors import CoterieError
-
-        try:
-            self._client.call(Request(method, path_of("cluster", "members", *path), body))
-        except CoterieError as error:
-            if not (may_be_missing and error.code == "node_not_found"):
-                _fail(error)
+        with exits.on_error("coterie members"):
+            try:
+                self._client.call(Request(method, path_of("cluster", "members", *path), body))
+            except CoterieError as error:
+                if not (may_be_missing and error.code == "node_not_found"):
+                    raise
 
     def wait(self, name: str, wanted: str, wait_ms: int) -> None:
         """Wait until a node is a voter or learner with the log; exit if it takes too long."""
@@ -259,7 +242,3 @@ def _progress(state: ClusterState, node: NodeState) -> str:
     # In steps of ten percent.
     done = 10 * (10 * (node.applied or 0) // max(state.commit, 1))
     return f"{node.id} receives the log: {min(done, 100)} %"
-
-
-def _fail(error: Any) -> NoReturn:
-    exit_with(exits.code_of(error), exits.describe(error, "table", command="coterie members"))

@@ -1,6 +1,6 @@
 """Options and helpers that several commands share.
 
-This module imports only click and the standard library, so that every command starts quickly.
+The clients are imported when they are used, so that every command starts quickly.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from coterie.cli.rendering import FORMATS
-from coterie.client.core import DEFAULT_ENDPOINTS, parse_endpoints
+from coterie.client.core import DEFAULT_ENDPOINTS, Policy, Request, parse_endpoints, value_of
+from coterie.client.responses import ClusterState
 from coterie.durations import MS_MAX, ms_of
 
 if TYPE_CHECKING:
     import ssl
 
+    from coterie.client.aio import Client
+    from coterie.client.blocking import BlockingClient
     from coterie.node.config import Config
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -105,6 +108,38 @@ def tls_context() -> ssl.SSLContext | None:
     return context
 
 
+def async_client(endpoints: Sequence[str], timeout_ms: int = 10_000) -> Client:
+    """Return an asyncio client with the TLS settings of the current command."""
+    from coterie.client.aio import Client
+
+    return Client(endpoints, timeout_ms=timeout_ms, tls=tls_context())
+
+
+def blocking_client(
+    endpoints: Sequence[str], timeout_ms: int, policy: Policy | None = None
+) -> BlockingClient:
+    """Return a client for single requests, with the TLS settings of the current command."""
+    from coterie.client.blocking import BlockingClient
+
+    return BlockingClient(endpoints, timeout_ms=timeout_ms, tls=tls_context(), policy=policy)
+
+
+def cluster_state(client: BlockingClient) -> ClusterState:
+    """Request the state of the cluster."""
+    return value_of(client.call(Request("GET", "/v1/cluster")), ClusterState)
+
+
+def stacked(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Return one decorator with the effect of these, written one below the other."""
+
+    def decorate(command: F) -> F:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return decorate
+
+
 def setting(names: str, kind: Any, default: object, text: str) -> Callable[[F], F]:
     """Return an option whose help shows its default.
 
@@ -114,42 +149,45 @@ def setting(names: str, kind: Any, default: object, text: str) -> Callable[[F], 
     return click.option(*names.split(), type=kind, default=default, show_default=True, help=text)
 
 
-def tls_options(command: F) -> F:
-    """Add `--ca`, `--cert` and `--cert-key`. Commands use them by `tls_context()`."""
+def _variable_of(option: str) -> str:
+    return f"COTERIE_{option.upper().replace('-', '_')}"
 
+
+def _tls_option(name: str, text: str) -> Callable[[F], F]:
     def keep(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
         if value is not None:
-            _tls_files()[param.opts[0][2:]] = str(Path(value).absolute())
+            _tls_files()[name] = str(Path(value).absolute())
 
-    for name, text in reversed(_TLS_OPTIONS.items()):
-        click.option(
-            f"--{name}",
-            metavar="FILE",
-            envvar=f"COTERIE_{name.upper().replace('-', '_')}",
-            expose_value=False,
-            # EndpointList depends on it.
-            is_eager=True,
-            callback=keep,
-            help=text,
-        )(command)
-    return command
-
-
-def cluster_options(command: F) -> F:
-    """Add `--endpoints`, and the options for TLS."""
     return click.option(
+        f"--{name}",
+        metavar="FILE",
+        envvar=_variable_of(name),
+        expose_value=False,
+        # EndpointList depends on it.
+        is_eager=True,
+        callback=keep,
+        help=text,
+    )
+
+
+# Commands use them by `tls_context()`.
+tls_options = stacked(*(_tls_option(name, text) for name, text in _TLS_OPTIONS.items()))
+cluster_options = stacked(
+    click.option(
         "--endpoints",
         type=EndpointList(),
         envvar="COTERIE_ENDPOINTS",
         default=DEFAULT_ENDPOINTS,
         help="Nodes of the cluster; any of them will do.  [COTERIE_ENDPOINTS, else ports 7101 to "
         "7103 of this machine]",
-    )(tls_options(command))
+    ),
+    tls_options,
+)
 
 
 def child_environ(environ: Mapping[str, str], endpoints: Sequence[str]) -> dict[str, str]:
     """Return the environment of a user's command, with the address of the cluster."""
-    files = {f"COTERIE_{name.upper().replace('-', '_')}": it for name, it in _tls_files().items()}
+    files = {_variable_of(name): path for name, path in _tls_files().items()}
     return {**environ, "COTERIE_ENDPOINTS": ",".join(endpoints), **files}
 
 
@@ -164,23 +202,16 @@ def timeout_option(
 connect_timeout_option = timeout_option(
     "Time limit for the first connection; later, the command retries forever."
 )
-
-
-def format_option(command: F) -> F:
-    """Add `-o` with all formats of `rendering.FORMATS`."""
-    return click.option(
-        "-o",
-        "--output",
-        type=click.Choice(FORMATS),
-        help="Output format.  [a table in a terminal, otherwise tab-separated lines]",
-    )(command)
-
-
-def output_option(command: F) -> F:
-    """Add `-o` for commands that print a table or JSON."""
-    return setting("-o --output", click.Choice(["table", "json"]), "table", "Output format.")(
-        command
-    )
+format_option = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(FORMATS),
+    help="Output format.  [a table in a terminal, otherwise tab-separated lines]",
+)
+# For commands that print only a table or JSON.
+output_option = setting("-o --output", click.Choice(["table", "json"]), "table", "Output format.")
+request_options = stacked(timeout_option(), cluster_options, format_option)
+command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 
 
 class WrapperCommand(click.Command):

@@ -47,6 +47,13 @@ def dump(value: object, output: str) -> str:
     return json.dumps(value, indent=2, ensure_ascii=False)
 
 
+def echo(output: str | None, value: object, *, name: object, text: str) -> None:
+    """Print a result: `value` as JSON or YAML, `name` for `-o name`, and otherwise `text`."""
+    if output in {"json", "yaml"}:
+        text = dump(value, output)
+    click.echo(name if output == "name" else text)
+
+
 def styled(text: str, **style: Any) -> str:
     """Style a text for a terminal, unless NO_COLOR is set (https://no-color.org)."""
     return click.style(text, **style) if sys.stdout.isatty() and not os.getenv("NO_COLOR") else text

@@ -5,18 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from coterie.cli import exits
-from coterie.cli.options import exit_with
+from coterie.cli.options import exit_with, stacked
 from coterie.node.config import parse_address, parse_name
 
 if TYPE_CHECKING:
     from coterie.node.restoring import SavedState
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 EPILOG = """
 \b
@@ -51,34 +50,30 @@ def _nodes(ctx: click.Context, param: click.Parameter, value: tuple[str, ...]) -
     return nodes
 
 
-def new_cluster_options(command: F) -> F:
-    """Add the options that describe the new cluster."""
-    for option in (
-        click.option(
-            "--keep-sessions",
-            is_flag=True,
-            help="Keep sessions and what they hold, and give each a whole TTL.  [close them]",
-        ),
-        click.option("--cluster", callback=_name, help="Name of the new cluster.  [as before]"),
-        click.option(
-            "--node",
-            "nodes",
-            multiple=True,
-            required=True,
-            callback=_nodes,
-            metavar="NAME[=HOST:PORT]",
-            help="A node of the new cluster; repeat it for each. With its listen address, nodes that are "
-            "added later find it without an entry in their peers.",
-        ),
-        click.option(
-            "--data",
-            type=click.Path(path_type=Path, file_okay=False),
-            required=True,
-            help="New data folder.",
-        ),
-    ):
-        command = option(command)
-    return command
+new_cluster_options = stacked(
+    click.option(
+        "--data",
+        type=click.Path(path_type=Path, file_okay=False),
+        required=True,
+        help="New data folder.",
+    ),
+    click.option(
+        "--node",
+        "nodes",
+        multiple=True,
+        required=True,
+        callback=_nodes,
+        metavar="NAME[=HOST:PORT]",
+        help="A node of the new cluster; repeat it for each. With its listen address, nodes that are "
+        "added later find it without an entry in their peers.",
+    ),
+    click.option("--cluster", callback=_name, help="Name of the new cluster.  [as before]"),
+    click.option(
+        "--keep-sessions",
+        is_flag=True,
+        help="Keep sessions and what they hold, and give each a whole TTL.  [close them]",
+    ),
+)
 
 
 @click.command("restore", epilog=EPILOG)

@@ -5,24 +5,26 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import click
+import msgspec
+from msgspec.structs import replace
 
-from coterie.cli import exits
+from coterie.cli import exits, rendering
 from coterie.cli.options import (
     Duration,
+    blocking_client,
     cluster_options,
+    cluster_state,
     exit_with,
     setting,
     timeout_option,
-    tls_context,
 )
-from coterie.cli.rendering import FORMATS, dump, table
+from coterie.cli.rendering import FORMATS, table
+from coterie.client.core import Policy
+from coterie.client.responses import ClusterState, NodeState
 from coterie.durations import roughly
-
-if TYPE_CHECKING:
-    from coterie.client.responses import ClusterState, NodeState
+from coterie.errors import CoterieError
 
 POLL_S = 0.2
 HEALTHY, DEGRADED, UNAVAILABLE = 0, 1, 4
@@ -63,12 +65,10 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         if verdict == HEALTHY or time.monotonic() >= end_s:
             break
         time.sleep(POLL_S)
-    if output in {"json", "yaml"}:
-        click.echo(dump(_view(best, verdict, reasons, failures), output))
-    elif output == "name":
-        click.echo((best.leader if best else None) or "")
-    else:
-        click.echo(_as_table(best, verdict, reasons))
+    health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
+    view = health | ({} if best is None else msgspec.to_builtins(best))
+    leader = best.leader if best else None
+    rendering.echo(output, view, name=leader, text=_as_table(best, verdict, reasons))
     exit_with(verdict)
 
 
@@ -77,8 +77,6 @@ def best_of(states: list[ClusterState]) -> ClusterState | None:
 
     It contains the position that each node reports of itself, which is newer than that at the leader.
     """
-    from msgspec.structs import replace
-
     if not states:
         return None
     best = max(
@@ -163,21 +161,15 @@ def request_states(
     endpoints: Iterable[str], timeout_ms: int
 ) -> tuple[dict[str, ClusterState], dict[str, str]]:
     """Request the view of every endpoint at the same time; return views and errors by URL."""
-    from coterie.client.blocking import BlockingClient
-    from coterie.client.core import Policy, Request, path_of, value_of
-    from coterie.client.responses import ClusterState
-    from coterie.errors import CoterieError
-
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
-    tls = tls_context()
+    clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
     states: dict[str, ClusterState] = {}
     failures: dict[str, str] = {}
 
     def request(url: str) -> None:
-        client = BlockingClient((url,), timeout_ms=timeout_ms, tls=tls, policy=policy)
         try:
-            states[url] = value_of(client.call(Request("GET", path_of("cluster"))), ClusterState)
+            states[url] = cluster_state(clients[url])
         except CoterieError as error:
             why = error.detail.removeprefix(f"{url}: ")
             if error.code.startswith("http_"):
@@ -185,15 +177,14 @@ def request_states(
             hint = exits.hint_for(error)
             failures[url] = why if hint is None else f"{why}; {hint}"
 
-    urls = dict.fromkeys(endpoints)
-    threads = [threading.Thread(target=request, args=(url,), daemon=True) for url in urls]
+    threads = [threading.Thread(target=request, args=(url,), daemon=True) for url in clients]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     return (
-        {url: states[url] for url in urls if url in states},
-        {url: failures[url] for url in urls if url in failures},
+        {url: states[url] for url in clients if url in states},
+        {url: failures[url] for url in clients if url in failures},
     )
 
 
@@ -222,13 +213,3 @@ def _as_table(best: ClusterState | None, verdict: int, reasons: list[str]) -> st
         lines.append(VERDICTS[verdict])
     lines.extend(f"! {reason}" for reason in reasons)
     return "\n".join(lines)
-
-
-def _view(
-    best: ClusterState | None, verdict: int, reasons: list[str], failures: dict[str, str]
-) -> dict[str, object]:
-    import msgspec
-
-    view: dict[str, object] = {} if best is None else msgspec.to_builtins(best)
-    health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
-    return {**health, **view}

@@ -86,10 +86,7 @@ def command(interval_ms: int, count: int | None, output: str, endpoints: tuple[s
 
     In a terminal, the view is updated in place. In a pipe, the views are printed one after another.
     """
-    try:
-        exit_with(asyncio.run(_run(endpoints, interval_ms / 1_000, count, output)))
-    except KeyboardInterrupt:
-        exit_with(exits.INTERRUPTED)
+    exit_with(asyncio.run(_run(endpoints, interval_ms / 1_000, count, output)))
 
 
 async def _run(

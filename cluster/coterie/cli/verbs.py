@@ -1,39 +1,43 @@
 """Subcommands that send requests to the cluster, such as `coterie locks acquire`.
 
 A `Verb` declares the operation, its parameters and the output. The code here runs all of them.
-The client is imported when a command runs, because that takes longer than printing `--help`.
 """
 
 from __future__ import annotations
 
+import base64
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias
+from urllib.parse import quote, urlencode
 
 import click
+from msgspec.structs import replace
 
 from coterie.cli import exits, rendering
 from coterie.cli.completion import NameSource, completer
 from coterie.cli.options import (
     Duration,
+    blocking_client,
     cluster_options,
     echo_err,
     exit_with,
     format_option,
     timeout_option,
-    tls_context,
 )
+from coterie.client.core import Request, new_key
 from coterie.durations import roughly
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.blocking import BlockingClient
-    from coterie.client.core import Request
 
-F = TypeVar("F", bound=Callable[..., Any])
 FieldValues: TypeAlias = dict[str, Any]
-Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload", "pair"] | tuple[str, ...]
+Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload"] | tuple[str, ...]
 
 SILENCE_S = 2.0
 """Time without a response after which a message is shown on terminals."""
@@ -138,16 +142,14 @@ class PrimitiveCommand:
     """The subcommands of a primitive.
 
     Attributes:
-        aliases: other names of the command.
         setup: shell commands to run before the examples.
     """
 
     name: str
     summary: str
     verbs: tuple[Verb, ...]
-    aliases: tuple[str, ...] = ()
     details: str = ""
-    setup: tuple[str, ...] = field(default=())
+    setup: tuple[str, ...] = ()
 
     @property
     def examples(self) -> tuple[str, ...]:
@@ -167,6 +169,7 @@ def option(name: str, text: str, **more: Any) -> CliParameter:
     return CliParameter(name=name, flag=f"--{name.replace('_', '-')}", help=text, **more)
 
 
+OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)"
 SESSIONS = NameSource("/v1/sessions", "sessions", "session")
 SESSION = option(
     "session",
@@ -180,7 +183,6 @@ SESSION_IF_ANY = option(
     "Return the jobs when this session ends.  [COTERIE_SESSION]",
     environ="COTERIE_SESSION",
 )
-TOKEN = option("token", "Token of the grant.", kind="number", is_required=True)
 LOCK_TOKEN = option(
     "token",
     "Token of the grant.  [COTERIE_TOKEN]",
@@ -200,6 +202,19 @@ SEARCH = option(
 )
 LIMIT = option("limit", "Maximum number of results; default: all.", place="query", kind="number")
 
+_STALE = click.option(
+    "--stale",
+    "is_stale",
+    is_flag=True,
+    help="Read the state of one node, which may be stale; its age is printed to standard error.",
+)
+_KEY = click.option(
+    "--key",
+    "request_key",  # A job has a key as well.
+    metavar="TEXT",
+    help="Idempotency-Key: a repeat with the same key takes effect once.",
+)
+
 
 def command_of(group: PrimitiveCommand) -> click.Group:
     """Return the command of a primitive."""
@@ -216,54 +231,24 @@ def command_of(group: PrimitiveCommand) -> click.Group:
 
 def command_alone(verb: Verb) -> click.Command:
     """Return the command of a verb."""
-
-    def run(**values: Any) -> None:
-        context = click.get_current_context()
-        options = CallOptions(
-            endpoints=values.pop("endpoints"),
-            output=values.pop("output"),
-            timeout_ms=values.pop("timeout_ms"),
-            key=values.pop("request_key", None),
-            is_stale=values.pop("is_stale", False),
-        )
-        exit_with(execute(verb, values, options, command=context.command_path))
-
     command = click.Command(
         verb.name,
-        callback=run,
+        callback=partial(_execute, verb),
         params=[_parameter(parameter) for parameter in verb.parameters],
         help=verb.summary + (f"\n\n{verb.details}" if verb.details else ""),
         short_help=verb.summary,
         epilog=_epilog(verb.examples),
     )
-    return request_options(command, is_read=verb.is_read, has_key=not verb.is_repeatable)
+    if verb.is_read:
+        _STALE(command)
+    elif not verb.is_repeatable:
+        _KEY(command)
+    return format_option(cluster_options(timeout_option()(command)))
 
 
 def _epilog(examples: Iterable[str]) -> str:
     lines = "\n".join(f"  {line}" for line in examples)
     return f"\b\nExamples:\n{lines}\n\nExit codes: see coterie --help"
-
-
-def request_options(command: F, *, is_read: bool, has_key: bool = False) -> F:
-    """Add the options of all commands that send requests."""
-    if is_read:
-        click.option(
-            "--stale",
-            "is_stale",
-            is_flag=True,
-            help="Read the state of one node, which may be stale; its age is printed to standard error.",
-        )(command)
-    elif has_key:
-        click.option(
-            "--key",
-            "request_key",  # A job has a key as well.
-            metavar="TEXT",
-            help="Idempotency-Key: a repeat with the same key takes effect once.",
-        )(command)
-    timeout_option()(command)
-    cluster_options(command)
-    format_option(command)
-    return command
 
 
 def _parameter(parameter: CliParameter) -> click.Parameter:
@@ -302,74 +287,57 @@ def _type_of(kind: Kind) -> Any:
     return Duration() if kind == "time" else click.STRING
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CallOptions:
-    """Values of the options of all commands that send requests.
-
-    Attributes:
-        output: of `-o`.
-        timeout_ms: including retries.
-        key: Idempotency-Key; None: a random one.
-        is_stale: allow stale reads.
-    """
-
-    endpoints: tuple[str, ...]
-    output: str | None = None
-    timeout_ms: int = 10_000
-    key: str | None = None
-    is_stale: bool = False
-
-
-def execute(verb: Verb, values: FieldValues, options: CallOptions, *, command: str) -> int:
-    """Send the requests, print the responses, and return the exit code."""
-    from coterie.client.blocking import BlockingClient
-    from coterie.errors import CoterieError
-
-    form = rendering.format_of(options.output)
-    responses: list[FieldValues] = []
+def _execute(
+    verb: Verb,
+    *,
+    endpoints: tuple[str, ...],
+    output: str | None,
+    timeout_ms: int,
+    request_key: str | None = None,
+    is_stale: bool = False,
+    **values: Any,
+) -> NoReturn:
+    """Send the requests, print the responses, and exit."""
+    command = click.get_current_context().command_path
+    form = rendering.format_of(output)
     if verb.prepare is not None:
         values = verb.prepare(values)
-    requests = list(requests_of(verb, values, options))
-    at = 0
-
-    client = BlockingClient(options.endpoints, timeout_ms=options.timeout_ms, tls=tls_context())
-    reminder_text = f"{command}: no response yet; trying for {roughly(options.timeout_ms)}"
+    requests = list(_requests(verb, values, request_key, is_stale))
+    responses: list[FieldValues] = []
+    client = blocking_client(endpoints, timeout_ms)
+    reminder_text = f"{command}: no response yet; trying for {roughly(timeout_ms)}"
     reminder = threading.Timer(SILENCE_S, echo_err, [reminder_text])
     reminder.daemon = True
     if sys.stderr.isatty() and not any(request.wait_ms for request in requests):
         reminder.start()
     try:
-        for at, request in enumerate(requests):  # noqa: B007 - used after a failure
+        for request in requests:
             responses.append(send(client, request, verb, values))
     except CoterieError as error:
         show(verb, responses, form)
-        click.echo(exits.describe(error, form, command=command, key=requests[at].key), err=True)
-        return exits.code_of(error, is_read=verb.is_read)
-    except KeyboardInterrupt:
-        return exits.INTERRUPTED
+        text = exits.describe(error, form, command=command, key=requests[len(responses)].key)
+        exit_with(exits.code_of(error, is_read=verb.is_read), text)
     finally:
         reminder.cancel()
     show(verb, responses, form)
-    return exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED
+    exit_with(exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED)
 
 
-def requests_of(verb: Verb, values: FieldValues, options: CallOptions) -> Iterator[Request]:
-    """Yield the requests for these values of the parameters."""
+def _requests(
+    verb: Verb, values: FieldValues, key: str | None, is_stale: bool
+) -> Iterator[Request]:
+    """Yield the requests for these values of the parameters; without a key, each gets a random one."""
     if verb.one_request_per is None:
-        yield _request(verb, values, options, options.key)
+        yield _request(verb, values, key, is_stale)
         return
     each = values[verb.one_request_per]
     for index, value in enumerate(each):
         # Each request needs its own key. Otherwise, the second one would be a repeat of the first.
-        key = options.key if options.key is None or len(each) == 1 else f"{options.key}:{index}"
-        yield _request(verb, values | {verb.one_request_per: value}, options, key)
+        own_key = key if key is None or len(each) == 1 else f"{key}:{index}"
+        yield _request(verb, values | {verb.one_request_per: value}, own_key, is_stale)
 
 
-def _request(verb: Verb, values: FieldValues, options: CallOptions, key: str | None) -> Request:
-    from urllib.parse import quote, urlencode
-
-    from coterie.client.core import Request, new_key
-
+def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -> Request:
     places: dict[str, FieldValues] = {"path": {}, "query": {}, "body": {}, "bearer": {}}
     for parameter in verb.parameters:
         value = values.get(parameter.name)
@@ -380,7 +348,7 @@ def _request(verb: Verb, values: FieldValues, options: CallOptions, key: str | N
     if verb.make_body is not None:
         body = verb.make_body(places["body"])
     query = places["query"]
-    if verb.is_read and options.is_stale:
+    if is_stale:
         query["consistency"] = "stale"
     path = verb.path.format_map({k: quote(str(v), safe="") for k, v in places["path"].items()})
     return Request(
@@ -434,9 +402,6 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
 
 
 def _page(request: Request, after: str) -> Request:
-    from urllib.parse import quote
-
-    from msgspec.structs import replace
 
     mark = "&" if "?" in request.path else "?"
     return replace(request, path=f"{request.path}{mark}after={quote(after, safe='')}")
@@ -492,19 +457,29 @@ def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
 
 def payload(value: str | bytes) -> str | FieldValues:
     """Return text as it is, and other bytes as the object that the API expects."""
-    if isinstance(value, str):
-        try:
-            value.encode()
-            return value
-        except UnicodeEncodeError:
-            # Python decodes invalid UTF-8 in arguments to surrogates.
-            value = value.encode(errors="surrogateescape")
+    # Python decodes invalid UTF-8 in arguments to surrogates.
+    data = value.encode(errors="surrogateescape") if isinstance(value, str) else value
     try:
-        return value.decode()
+        return data.decode()
     except UnicodeDecodeError:
-        import base64
+        return {"base64": base64.b64encode(data).decode()}
 
-        return {"base64": base64.b64encode(value).decode()}
+
+def token_pairs(texts: Iterable[str], metavar: str) -> Iterator[tuple[str, int]]:
+    """Parse arguments such as `orders=17`. A name may contain equals signs."""
+    for text in texts:
+        name, _, token = text.rpartition("=")
+        if not name or not token.isdecimal():
+            raise click.BadParameter(f'"{text}" is not {metavar}', param_hint=metavar)
+        yield name, int(token)
+
+
+def read_input(file: str, parameter: str) -> bytes:
+    """Read the file that a parameter names; `-` is standard input."""
+    try:
+        return standard_input(f"{parameter} -") if file == "-" else Path(file).read_bytes()
+    except OSError as error:
+        raise click.BadParameter(f"{file}: {error.strerror}", param_hint=parameter) from None
 
 
 def standard_input(missing: str) -> bytes:

@@ -6,11 +6,12 @@ The client's worker and runner decide when a command starts, is retried, or has 
 from __future__ import annotations
 
 import json
+import logging
 import os
 import shutil
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import click
 
@@ -19,14 +20,17 @@ from coterie.cli.completion import completer
 from coterie.cli.options import (
     Duration,
     WrapperCommand,
+    async_client,
     child_environ,
     cluster_options,
+    command_argument,
     connect_timeout_option,
     exit_with,
     setting,
-    tls_context,
+    stacked,
 )
 from coterie.cli.primitives.jobs import TUBES
+from coterie.client.core import Request
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
@@ -34,7 +38,6 @@ if TYPE_CHECKING:
     from coterie.client.jobs import Job, Worker
     from coterie.client.tasks import Runner
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 STOPPING_HELP = """
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
@@ -61,47 +64,43 @@ class CommandFailed(Exception):
     """The exit code of a command was not 0."""
 
 
-def working_options(command: F) -> F:
-    """Add the options that `jobs work` and `tasks work` share."""
-    options = (
-        click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED),
-        setting(
-            "--concurrency",
-            click.IntRange(1, 1_000),
-            1,
-            "Number of commands that run at the same time.",
-        ),
-        setting(
-            "--retry retry_ms",
-            Duration(0, 3_600_000),
-            "1s",
-            "Delay after a failure; doubled after each further failure.",
-        ),
-        setting(
-            "--max-failures",
-            click.IntRange(0),
-            25,
-            "Bury a job, or give up a task, after this number of failures; 0: never.",
-        ),
-        click.option(
-            "--max-run-time",
-            "run_ms",
-            type=Duration(1),
-            help="Kill a command that takes longer; this counts as a failure.  [no limit]",
-        ),
-        setting(
-            "--grace grace_ms",
-            Duration(),
-            "25s",
-            "How long commands may continue after SIGTERM or Ctrl-C.",
-        ),
-        click.option("--count", type=click.IntRange(1), help="Exit after this number of commands."),
-        connect_timeout_option,
-        cluster_options,
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+# The options that `jobs work` and `tasks work` share.
+working_options = stacked(
+    command_argument,
+    setting(
+        "--concurrency",
+        click.IntRange(1, 1_000),
+        1,
+        "Number of commands that run at the same time.",
+    ),
+    setting(
+        "--retry retry_ms",
+        Duration(0, 3_600_000),
+        "1s",
+        "Delay after a failure; doubled after each further failure.",
+    ),
+    setting(
+        "--max-failures",
+        click.IntRange(0),
+        25,
+        "Bury a job, or give up a task, after this number of failures; 0: never.",
+    ),
+    click.option(
+        "--max-run-time",
+        "run_ms",
+        type=Duration(1),
+        help="Kill a command that takes longer; this counts as a failure.  [no limit]",
+    ),
+    setting(
+        "--grace grace_ms",
+        Duration(),
+        "25s",
+        "How long commands may continue after SIGTERM or Ctrl-C.",
+    ),
+    click.option("--count", type=click.IntRange(1), help="Exit after this number of commands."),
+    connect_timeout_option,
+    cluster_options,
+)
 
 
 @click.command(
@@ -155,18 +154,17 @@ def work(
     """
     import asyncio
 
-    from coterie.client.aio import Client
-    from coterie.client.core import Request
     from coterie.client.signals import on_signals
-    from coterie.errors import CoterieError
 
     if shutil.which(command[0]) is None:
         exit_with(exits.USAGE, f"{name}: {command[0]}: command not found")
-    _log_to_stderr()
+    handler = logging.StreamHandler()
+    handler.setFormatter(_OneLineFormatter())
+    logging.getLogger("coterie").addHandler(handler)
     signals: list[None] = []
 
     async def run() -> None:
-        async with Client(endpoints, timeout_ms=timeout_ms, tls=tls_context()) as client:
+        async with async_client(endpoints, timeout_ms) as client:
             await client.call(Request("GET", "/v1/cluster"))
             commands = CommandRunner(command, child_environ(os.environ, endpoints), count)
             worker = make_worker(
@@ -181,25 +179,17 @@ def work(
             with on_signals(lambda: signals.append(None)):
                 await worker.run(grace=grace_ms / 1_000)
 
-    try:
+    with exits.on_error(name):
         asyncio.run(run())
-    except CoterieError as error:
-        exit_with(exits.code_of(error), exits.describe(error, "table", command=name))
     exit_with(exits.INTERRUPTED if len(signals) > 1 else exits.DONE)
 
 
-def _log_to_stderr() -> None:
-    """Print each log record of the client as one line."""
-    import logging
+class _OneLineFormatter(logging.Formatter):
+    """Formats a log record of the client without its traceback."""
 
-    class OneLineFormatter(logging.Formatter):
-        def format(self, record: logging.LogRecord) -> str:
-            error = record.exc_info[1] if record.exc_info else None
-            return record.getMessage() + (f": {error}" if error else "")
-
-    handler = logging.StreamHandler()
-    handler.setFormatter(OneLineFormatter())
-    logging.getLogger("coterie").addHandler(handler)
+    def format(self, record: logging.LogRecord) -> str:
+        error = record.exc_info[1] if record.exc_info else None
+        return record.getMessage() + (f": {error}" if error else "")
 
 
 class CommandRunner:
@@ -230,8 +220,6 @@ class CommandRunner:
         Raises:
             CommandFailed: the exit code was not 0.
         """
-        import logging
-
         from coterie.cli import processes
 
         if self._left is not None:

@@ -7,7 +7,7 @@ and the body. A record without a name is a change of state of an earlier job.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -44,11 +44,7 @@ def read(files: Iterable[tuple[str, bytes]]) -> ImportSource:
     jobs: dict[int, _Job] = {}
     for name, data in files:
         try:
-            for number, job in _changes(data, jobs):
-                if job is None:
-                    jobs.pop(number, None)
-                else:
-                    jobs[number] = job
+            _replay(data, jobs)
         except SourceError as error:
             result.add(NotImportable("job", f"the rest of {name}", str(error)))
     for job in sorted(jobs.values(), key=lambda job: job.number):
@@ -73,51 +69,38 @@ def read(files: Iterable[tuple[str, bytes]]) -> ImportSource:
     return result
 
 
-def _records(data: bytes, at: int) -> Iterator[tuple[int, int]]:
-    """Yield the offset of each record's struct, and of the record's end."""
-    while at + _I32.size <= len(data):
-        (size,) = _I32.unpack_from(data, at)
-        if not 0 <= size <= _NAME_BYTES_MAX:
-            raise SourceError(f"damaged at byte {at}: name of {size} bytes")
-        begin = at + _I32.size + size
-        if begin + _RECORD.size > len(data):
-            if not any(data[at:]):
-                return
-            raise SourceError(f"truncated: incomplete record at byte {at}")
-        if not int.from_bytes(data[begin : begin + 8], "little"):
-            return  # The file is created with its full size; unused space contains zeros.
-        body_size = _RECORD.unpack_from(data, begin)[4] if size else 0
-        end = begin + _RECORD.size + body_size
-        if not 0 <= body_size <= _BODY_BYTES_MAX or end > len(data):
-            raise SourceError(f"damaged at byte {at}: body of {body_size} bytes")
-        yield begin, end
-        at = end
-
-
-def _changes(data: bytes, known: dict[int, _Job]) -> Iterator[tuple[int, _Job | None]]:
-    """Yield the number and new state of the job in each record; None: it was deleted."""
+def _replay(data: bytes, jobs: dict[int, _Job]) -> None:
+    """Apply the records of one file to the jobs."""
     if len(data) < _I32.size:
         raise SourceError("not a binlog: too short")
     (version,) = _I32.unpack_from(data)
     if version != VERSION:
         raise SourceError(f"unsupported binlog version {version}; expected {VERSION}")
-    before = _I32.size
-    for begin, end in _records(data, before):
-        fields = _RECORD.unpack_from(data, begin)
-        number, priority, _, ttr_ns, body_size, _, deadline_ns = fields[:7]
-        state = fields[-1]
-        name = data[before + _I32.size : begin]
-        before = end
-        old = known.get(number)
-        if state == _INVALID:
-            yield number, None
-            continue
-        if name:
-            body = data[begin + _RECORD.size : end]
+    at = _I32.size
+    while at + _I32.size <= len(data):
+        (size,) = _I32.unpack_from(data, at)
+        if not 0 <= size <= _NAME_BYTES_MAX:
+            raise SourceError(f"damaged at byte {at}: name of {size} bytes")
+        name_end = at + _I32.size + size
+        body_at = name_end + _RECORD.size
+        if body_at > len(data):
+            if not any(data[at:]):
+                return
+            raise SourceError(f"truncated: incomplete record at byte {at}")
+        fields = _RECORD.unpack_from(data, name_end)
+        number, priority, _, ttr_ns, body_size, _, deadline_ns, *_, state = fields
+        if not number:
+            return  # The file is created with its full size; unused space contains zeros.
+        end = body_at + (body_size if size else 0)
+        if not 0 <= end - body_at <= _BODY_BYTES_MAX or end > len(data):
+            raise SourceError(f"damaged at byte {at}: body of {body_size} bytes")
+        if size:
+            tube = data[name_end - size : name_end].decode(errors="surrogateescape")
             # The body is stored with the protocol's line end.
-            tube, body = name.decode(errors="surrogateescape"), body[: body_size - 2]
-        elif old is not None:
-            tube, body = old.tube, old.body
-        else:
-            continue  # The first record was in a deleted file: the job was deleted or moved.
-        yield number, _Job(number, tube, body, priority, ttr_ns, deadline_ns, state)
+            jobs[number] = _Job(number, tube, data[body_at : end - 2])
+        # An unknown job had its first record in a deleted file: it was deleted or moved.
+        if state == _INVALID:
+            jobs.pop(number, None)
+        elif (job := jobs.get(number)) is not None:
+            jobs[number] = _Job(number, job.tube, job.body, priority, ttr_ns, deadline_ns, state)
+        at = end

@@ -6,23 +6,28 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
-from coterie.cli.options import cluster_options, echo_err, exit_with, setting, tls_context
+from coterie.cli.importing.items import ImportSource, SourceError
+from coterie.cli.options import (
+    async_client,
+    cluster_options,
+    echo_err,
+    exit_with,
+    setting,
+    stacked,
+)
 from coterie.cli.rendering import table
+from coterie.errors import CoterieError
 from coterie.node.config import parse_address
 
 if TYPE_CHECKING:
-    from coterie.cli.importing.items import ImportSource
-    from coterie.cli.importing.ticketd import ImportedSession, ImportedTicket
     from coterie.cli.importing.writer import ImportCounts, Importer
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 FAILURES_SHOWN_MAX = 20
-TTL_MS_MIN, TTL_MS_MAX = 100, 30 * 86_400_000
 
 EPILOG = """
 \b
@@ -37,13 +42,10 @@ Exit codes: 0 imported, 1 partly imported, 2 unreadable data or no response.
 
 _File = click.Path(exists=True, dir_okay=False, path_type=Path)
 _Folder = click.Path(exists=True, file_okay=False, path_type=Path)
-
-
-def _common(command: F) -> F:
-    dry_run = click.option(
-        "--dry-run", is_flag=True, help="Show what would be imported, and write nothing."
-    )
-    return cluster_options(dry_run(command))
+_common = stacked(
+    cluster_options,
+    click.option("--dry-run", is_flag=True, help="Show what would be imported, and write nothing."),
+)
 
 
 @click.group("import", epilog=EPILOG)
@@ -130,7 +132,6 @@ def session_queue(
     Use --redis, or the options for the three integers. Run the import before the first visitor joins.
     """
     from coterie.cli.importing import session_queue as source
-    from coterie.cli.importing.items import SourceError
 
     if redis is not None:
         try:
@@ -164,7 +165,6 @@ def ticketd(folder: Path, endpoints: tuple[str, ...], dry_run: bool) -> None:
     next to the old ones. A client that gets its new id in time can continue to use its session.
     """
     from coterie.cli.importing import ticketd as source
-    from coterie.cli.importing.items import SourceError
 
     try:
         sessions = source.sessions(_read(folder / "sessions.gob"))
@@ -172,87 +172,7 @@ def ticketd(folder: Path, endpoints: tuple[str, ...], dry_run: bool) -> None:
     except SourceError as error:
         exit_with(2, f"coterie import: {folder}: {error}")
 
-    _run(lambda importer: _write_ticketd(importer, sessions, tickets), endpoints, dry_run)
-
-
-async def _write_ticketd(
-    importer: Importer, sessions: list[ImportedSession], tickets: list[ImportedTicket]
-) -> list[str]:
-    from coterie.cli.importing.items import ImportItem, NotImportable
-    from coterie.cli.verbs import payload
-    from coterie.client.core import path_of
-
-    importer.expect(len(sessions))
-    notes = []
-    new_ids = {} if importer.is_dry else await _imported_sessions(importer)
-    for session in sessions:
-        if session.id in new_ids:
-            importer.add_existing("session")
-        else:
-            body: dict[str, object] = {
-                "ttl": f"{min(max(session.ttl_ms, TTL_MS_MIN), TTL_MS_MAX)}ms",
-                "meta": {"ticketd_id": session.id, "ticketd_src": session.src},
-            }
-            if session.name:
-                body["name"] = session.name
-            opened = await importer.write(
-                ImportItem("session", session.id, "POST", path_of("sessions"), body)
-            )
-            if opened is None:
-                continue
-            new_ids[session.id] = str(opened.get("session", session.id))
-        notes.append(f"session {session.id} is now {new_ids[session.id]}")
-
-    existing = set() if importer.is_dry else await _imported_tickets(importer, new_ids)
-
-    async def write(
-        kind: str, session: str | None, ticket: ImportedTicket, verb: str, **fields: object
-    ) -> bool:
-        """Issue or claim a ticket; return whether it exists now."""
-        name = f"{ticket.resource}/{ticket.name}"
-        if session is None or session not in new_ids:
-            importer.add_failed(NotImportable(kind, name, "its session does not exist"))
-            return False
-        importer.expect(1)
-        if (kind, ticket.resource, ticket.name, new_ids[session]) in existing:
-            importer.add_existing(kind)
-            return True
-        body = {"session": new_ids[session], "ticket": ticket.name, **fields}
-        path = path_of("resources", ticket.resource, verb)
-        return await importer.write(ImportItem(kind, name, "POST", path, body)) is not None
-
-    for ticket in tickets:
-        if ticket.is_lock:
-            why = "locks cannot be imported: its client has to acquire it again"
-            importer.add_failed(NotImportable("lock", ticket.resource, why))
-            continue
-        data = payload(ticket.data)
-        is_issued = await write("ticket", ticket.issuer, ticket, "tickets", data=data)
-        if is_issued and ticket.claimant is not None:
-            await write("claim", ticket.claimant, ticket, "claim")
-    return notes
-
-
-async def _imported_sessions(importer: Importer) -> dict[str, str]:
-    """Return the sessions opened by an earlier import, by their ids in ticketd."""
-    sessions = {}
-    async for session in importer.pages("sessions"):
-        if (old_id := (session["meta"] or {}).get("ticketd_id")) is not None:
-            sessions[str(old_id)] = str(session["session"])
-    return sessions
-
-
-async def _imported_tickets(
-    importer: Importer, new_ids: dict[str, str]
-) -> set[tuple[str, str, str, str]]:
-    """Return the tickets and claims of these sessions: kind, resource, ticket, session."""
-    return {
-        (kind, resource["name"], ticket["ticket"], str(ticket[role]))
-        async for resource in importer.pages("resources")
-        for ticket in resource["tickets"]
-        for kind, role in (("ticket", "issuer"), ("claim", "claimant"))
-        if ticket[role] in new_ids.values()
-    }
+    _run(lambda importer: source.write(importer, sessions, tickets), endpoints, dry_run)
 
 
 def _read(file: Path) -> bytes:
@@ -266,8 +186,6 @@ def _import(
     read: Callable[[], ImportSource], endpoints: tuple[str, ...], dry_run: bool
 ) -> NoReturn:
     """Read a source, write its items to the cluster, print the counts, and exit."""
-    from coterie.cli.importing.items import SourceError
-
     try:
         source = read()
     except SourceError as error:
@@ -286,11 +204,9 @@ def _run(
 ) -> NoReturn:
     """Write to the cluster, print the counts and the notes that `write` returns, and exit."""
     from coterie.cli.importing.writer import Importer
-    from coterie.client.aio import Client
-    from coterie.errors import CoterieError
 
     async def run() -> tuple[ImportCounts, list[str]]:
-        async with Client(endpoints, tls=tls_context()) as client:
+        async with async_client(endpoints) as client:
             importer = Importer(client, _progress, is_dry=dry_run)
             return importer.counts, await write(importer)
 

@@ -1,8 +1,7 @@
-"""Read ticketd's snapshot: `sessions.gob` and `resources.gob`.
+"""Import ticketd's snapshot: `sessions.gob` and `resources.gob`.
 
 Each file is a gob stream with one struct per record. Tickets contain their sessions, and sessions
-their tickets; only the ids of these copies are used. `commands.py` writes the result, because
-tickets need the ids of the new sessions.
+their tickets; only the ids of these copies are used.
 """
 
 from __future__ import annotations
@@ -10,13 +9,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.cli.importing.items import SourceError
+from coterie.cli.importing.items import ImportItem, NotImportable, SourceError
+from coterie.cli.importing.writer import Importer
+from coterie.cli.verbs import payload
+from coterie.client.core import path_of
 from coterie.fronts.gob.decoder import Decoder
 from coterie.fronts.gob.kinds import GobError
 from coterie.fronts.gob.messages import Messages
 
 FILE_BYTES_MAX: Final = 1 << 30
 VALUES_MAX: Final = 10_000_000
+TTL_MS_MIN, TTL_MS_MAX = 100, 30 * 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,83 @@ def tickets(data: bytes) -> list[ImportedTicket]:
             issuer, claimant = (_id_of(one, who) for who in ("Issuer", "Claimant"))
             found.append(ImportedTicket(name, ticket_name, data_of, issuer, claimant, is_lock))
     return sorted(found, key=lambda one: (one.resource, one.name))
+
+
+async def write(
+    importer: Importer, sessions: list[ImportedSession], tickets: list[ImportedTicket]
+) -> list[str]:
+    """Open the sessions, then issue and claim their tickets; return notes with the new ids."""
+    importer.expect(len(sessions))
+    notes = []
+    new_ids = {} if importer.is_dry else await _imported_sessions(importer)
+    for session in sessions:
+        if session.id in new_ids:
+            importer.add_existing("session")
+        else:
+            body: dict[str, object] = {
+                "ttl": f"{min(max(session.ttl_ms, TTL_MS_MIN), TTL_MS_MAX)}ms",
+                "meta": {"ticketd_id": session.id, "ticketd_src": session.src},
+            }
+            if session.name:
+                body["name"] = session.name
+            opened = await importer.write(
+                ImportItem("session", session.id, "POST", path_of("sessions"), body)
+            )
+            if opened is None:
+                continue
+            new_ids[session.id] = str(opened.get("session", session.id))
+        notes.append(f"session {session.id} is now {new_ids[session.id]}")
+
+    existing = set() if importer.is_dry else await _imported_tickets(importer, new_ids)
+
+    async def add(
+        kind: str, session: str | None, ticket: ImportedTicket, verb: str, **fields: object
+    ) -> bool:
+        """Issue or claim a ticket; return whether it exists now."""
+        name = f"{ticket.resource}/{ticket.name}"
+        if session is None or session not in new_ids:
+            importer.add_failed(NotImportable(kind, name, "its session does not exist"))
+            return False
+        importer.expect(1)
+        if (kind, ticket.resource, ticket.name, new_ids[session]) in existing:
+            importer.add_existing(kind)
+            return True
+        body = {"session": new_ids[session], "ticket": ticket.name, **fields}
+        path = path_of("resources", ticket.resource, verb)
+        return await importer.write(ImportItem(kind, name, "POST", path, body)) is not None
+
+    for ticket in tickets:
+        if ticket.is_lock:
+            why = "locks cannot be imported: its client has to acquire it again"
+            importer.add_failed(NotImportable("lock", ticket.resource, why))
+            continue
+        data = payload(ticket.data)
+        is_issued = await add("ticket", ticket.issuer, ticket, "tickets", data=data)
+        if is_issued and ticket.claimant is not None:
+            await add("claim", ticket.claimant, ticket, "claim")
+    return notes
+
+
+async def _imported_sessions(importer: Importer) -> dict[str, str]:
+    """Return the sessions opened by an earlier import, by their ids in ticketd."""
+    sessions = {}
+    async for session in importer.pages("sessions"):
+        if (old_id := (session["meta"] or {}).get("ticketd_id")) is not None:
+            sessions[str(old_id)] = str(session["session"])
+    return sessions
+
+
+async def _imported_tickets(
+    importer: Importer, new_ids: dict[str, str]
+) -> set[tuple[str, str, str, str]]:
+    """Return the tickets and claims of these sessions: kind, resource, ticket, session."""
+    return {
+        (kind, resource["name"], ticket["ticket"], str(ticket[role]))
+        async for resource in importer.pages("resources")
+        for ticket in resource["tickets"]
+        for kind, role in (("ticket", "issuer"), ("claim", "claimant"))
+        if ticket[role] in new_ids.values()
+    }
 
 
 def _structs(data: bytes) -> list[dict[str, Any]]:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from coterie.api.barriers import OPERATIONS
 from coterie.cli.derived import derived
-from coterie.cli.verbs import PrimitiveCommand, Verb
+from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
     name="barriers",
-    aliases=("barrier",),
     summary="Wait until a number of sessions are there.",
-    setup=("export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)",),
+    setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(

@@ -8,7 +8,6 @@ from coterie.cli.verbs import PrimitiveCommand, Verb, option
 
 GROUP = PrimitiveCommand(
     name="fifos",
-    aliases=("fifo",),
     summary="Create FIFO queues, take tickets and turns.",
     verbs=derived(
         OPERATIONS,

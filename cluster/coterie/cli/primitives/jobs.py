@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec.structs import replace
 
 from coterie.api.jobs import OPERATIONS, STATES
 from coterie.cli.completion import NameSource
@@ -19,10 +20,10 @@ from coterie.cli.verbs import (
     part,
     standard_input,
 )
+from coterie.client.core import Request, new_key
 
 if TYPE_CHECKING:
     from coterie.client.blocking import BlockingClient
-    from coterie.client.core import Request
 
 TUBES = NameSource("/v1/tubes", "tubes", "tube")
 _JOBS = part("job", is_many=True)
@@ -69,9 +70,6 @@ def with_error(values: dict[str, Any]) -> dict[str, Any]:
 
 def purge(client: BlockingClient, request: Request) -> dict[str, Any]:
     """Delete all jobs that exist now, with as many requests as necessary."""
-    from msgspec.structs import replace
-
-    from coterie.client.core import new_key
 
     def some() -> dict[str, Any]:
         return client.call(replace(request, key=new_key())).body
@@ -89,7 +87,6 @@ _RESERVE = "set -- $(coterie jobs reserve mail --wait 5s)"
 
 GROUP = PrimitiveCommand(
     name="jobs",
-    aliases=("job", "tubes", "tube"),
     summary="Put jobs into tubes, reserve and delete them.",
     details="A worker that reserves a job has to delete it within its time-to-run; otherwise, another "
     "worker gets it. With --session, the job also returns when the session ends. In a pipe, reserve "

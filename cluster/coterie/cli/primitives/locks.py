@@ -11,6 +11,7 @@ from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
 from coterie.cli.verbs import (
     LOCK_TOKEN,
+    OPEN_SESSION,
     PRIORITY,
     SESSION,
     WAIT,
@@ -18,6 +19,7 @@ from coterie.cli.verbs import (
     PrimitiveCommand,
     Verb,
     option,
+    token_pairs,
 )
 
 LOCKS = NameSource("/v1/locks", "locks")
@@ -34,14 +36,9 @@ def acquired(body: dict[str, Any]) -> dict[str, Any]:
 
 
 def released(body: dict[str, Any]) -> dict[str, Any]:
-    """Return the body of a release, from pairs `NAME=TOKEN`. A name may contain equals signs."""
-    locks = []
-    for pair in body.pop("names"):
-        name, _, token = pair.rpartition("=")
-        if not name or not token.isdecimal():
-            raise click.BadParameter(f'"{pair}" is not NAME=TOKEN', param_hint="NAME=TOKEN")
-        locks.append({"name": name, "token": int(token)})
-    return {**body, "locks": locks}
+    """Return the body of a release, from pairs `NAME=TOKEN`."""
+    pairs = token_pairs(body.pop("names"), "NAME=TOKEN")
+    return {**body, "locks": [{"name": name, "token": token} for name, token in pairs]}
 
 
 GROUP = PrimitiveCommand(
@@ -50,7 +47,7 @@ GROUP = PrimitiveCommand(
     details='To run a command under a lock, use "coterie lock NAME -- COMMAND". It renews the session, '
     "and stops the command before the lock is lost. Without --, "
     '"coterie lock acquire …" is the same as "coterie locks acquire …".',
-    setup=("export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)",),
+    setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(

@@ -8,7 +8,6 @@ from coterie.cli.verbs import PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
     name="quotas",
-    aliases=("quota",),
     summary="Limit how many objects can exist with certain names.",
     details='A quota is for "KIND/PREFIX", as in the paths of the HTTP API: rooms/team-a/ for all waiting '
     "rooms whose names begin with team-a/. With * as the kind, it limits each kind in the same way. "

@@ -7,18 +7,17 @@ from dataclasses import replace
 from coterie.api.tickets import OPERATIONS
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
-from coterie.cli.verbs import SESSION, CliParameter, PrimitiveCommand, Verb
+from coterie.cli.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
 
 RESOURCES = NameSource("/v1/resources", "resources")
 _TICKET = CliParameter(name="ticket", is_required=True)
 
 GROUP = PrimitiveCommand(
     name="resources",
-    aliases=("resource", "tickets", "ticket"),
     summary="Issue, claim and release tickets of shared resources.",
     details="A ticket represents a resource that one client at a time can use. It exists until the "
     "session that issued it ends, and a claim until the session that claimed it ends.",
-    setup=("export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)",),
+    setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(

@@ -8,7 +8,6 @@ from coterie.cli.verbs import CliParameter, PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
     name="roles",
-    aliases=("role",),
     summary="Show and change the rights of roles.",
     details='A right is "VERB KIND/PREFIX": read, use or admin; a kind such as locks, or * for all; and how '
     "the names begin.",

@@ -8,7 +8,6 @@ from coterie.cli.verbs import CliParameter, PrimitiveCommand, Verb, option
 
 GROUP = PrimitiveCommand(
     name="rooms",
-    aliases=("room",),
     summary="Create waiting rooms, join them and check passes.",
     verbs=derived(
         OPERATIONS,

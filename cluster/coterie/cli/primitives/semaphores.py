@@ -5,14 +5,14 @@ from __future__ import annotations
 from coterie.api.semaphores import OPERATIONS
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
-from coterie.cli.verbs import PrimitiveCommand, Verb
+from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 SEMAPHORES = NameSource("/v1/semaphores", "semaphores")
 
 GROUP = PrimitiveCommand(
     name="semaphores",
     summary="Create semaphores, acquire and release units.",
-    setup=("export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)",),
+    setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(

@@ -45,7 +45,6 @@ def renewed(response: dict[str, Any]) -> list[dict[str, Any]]:
 
 GROUP = PrimitiveCommand(
     name="sessions",
-    aliases=("session",),
     summary="Open, renew and close sessions. A session holds locks, tickets and tasks.",
     details="A session expires if it is not renewed within its TTL, and everything it holds is "
     "released. A script that opens a session has to renew it, or needs a TTL that covers its whole "

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import click
@@ -13,13 +12,15 @@ from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
 from coterie.cli.primitives.jobs import ERROR, with_error
 from coterie.cli.verbs import (
+    OPEN_SESSION,
     CliParameter,
     PrimitiveCommand,
     Verb,
     option,
     part,
     payload,
-    standard_input,
+    read_input,
+    token_pairs,
 )
 
 POOLS = NameSource("/v1/pools", "pools", "pool")
@@ -30,11 +31,7 @@ _SCHEDULE = (
     option("cron", "Cron expression with five fields, or six with seconds first."),
     option("timezone", 'Time zone of --cron, such as "Europe/Berlin"; default: UTC.'),
     option("start", 'Time of the first run of --every, such as "2027-01-01T08:00:00Z".'),
-    option(
-        "overlap",
-        "What to do if the last run is still in progress.",
-        kind=OVERLAP_RULES,
-    ),
+    option("overlap", "What to do if the last run is still in progress.", kind=OVERLAP_RULES),
     option(
         "catchup_window",
         "How late a run may still start, for example after an outage.",
@@ -60,10 +57,7 @@ def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
 
 def _read(file: str) -> list[Any]:
     try:
-        text = standard_input("--file -") if file == "-" else Path(file).read_bytes()
-        found = json.loads(text)
-    except OSError as error:
-        raise click.BadParameter(f"{file}: {error.strerror}", param_hint="--file") from None
+        found = json.loads(read_input(file, "--file"))
     except ValueError as error:
         raise click.BadParameter(
             f"{file}: is not valid JSON ({error})", param_hint="--file"
@@ -90,13 +84,8 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
 
 def with_tokens(values: dict[str, Any]) -> dict[str, Any]:
     """Make the tasks of the API from `TASK=TOKEN`."""
-    tasks = []
-    for pair in values["tasks"]:
-        task, _, token = pair.rpartition("=")
-        if not task or not token.isdecimal():
-            raise click.BadParameter(f'"{pair}" is not TASK=TOKEN', param_hint="TASK=TOKEN")
-        tasks.append({"id": task, "token": int(token)})
-    return values | {"tasks": tasks}
+    pairs = token_pairs(values["tasks"], "TASK=TOKEN")
+    return values | {"tasks": [{"id": task, "token": token} for task, token in pairs]}
 
 
 def outcome(field: str) -> Any:
@@ -117,11 +106,10 @@ _WORK = "set -- $(coterie tasks work reports)"
 
 GROUP = PrimitiveCommand(
     name="tasks",
-    aliases=("task", "pools", "pool"),
     summary="Put tasks into pools, distribute them to workers, run them on a schedule.",
     details="A task runs once, or on a schedule. Each worker of a pool gets a fair share of its tasks, "
     "and loses them when its session ends.",
-    setup=("export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)",),
+    setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(

@@ -6,13 +6,15 @@ import hashlib
 import secrets
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from coterie.api.access import OPERATIONS
 from coterie.cli.derived import derived
 from coterie.cli.verbs import CliParameter, PrimitiveCommand, Verb, option
+from coterie.client.core import Request
 
 if TYPE_CHECKING:
     from coterie.client.blocking import BlockingClient
-    from coterie.client.core import Request
 
 
 def _with_id(values: dict[str, Any]) -> dict[str, Any]:
@@ -21,8 +23,6 @@ def _with_id(values: dict[str, Any]) -> dict[str, Any]:
 
 def _create(client: BlockingClient, request: Request) -> dict[str, Any]:
     """Choose the secret here, so that the cluster never knows it."""
-    from msgspec.structs import replace
-
     secret = secrets.token_hex(32)
     digest = hashlib.sha256(secret.encode()).hexdigest()
     made = client.call(replace(request, body={**(request.body or {}), "digest": digest})).body
@@ -31,7 +31,6 @@ def _create(client: BlockingClient, request: Request) -> dict[str, Any]:
 
 GROUP = PrimitiveCommand(
     name="tokens",
-    aliases=("token",),
     summary="Create and delete the access tokens of clients.",
     setup=('coterie roles set mailer "use jobs/mail"',),
     verbs=derived(
