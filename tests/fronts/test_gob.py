@@ -337,6 +337,14 @@ def test_data_can_be_split_anywhere(cuts: list[int]) -> None:
     assert messages.is_between
 
 
+def test_a_split_length_after_a_long_message() -> None:
+    """The second message is returned, although it is shorter than the first."""
+    first, second = b"a" * 5_000, b"b" * 200
+    stream = unsigned(len(first)) + first + unsigned(len(second)) + second
+    messages, pieces = Messages(), (stream[:100], stream[100:5_004], stream[5_004:])
+    assert [one for piece in pieces for one in messages.feed(piece)] == [first, second]
+
+
 def test_a_stream_byte_by_byte() -> None:
     """No message is complete before its last byte."""
     messages = Messages()

@@ -35,7 +35,7 @@ class Messages:
     def __init__(self, *, bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._buffer = bytearray()
-        self._needed = 0
+        # The remaining bytes of an oversized message, and its size.
         self._skipping = 0
         self._size = 0
 
@@ -46,7 +46,7 @@ class Messages:
 
     @property
     def buffered(self) -> int:
-        """Number of bytes of the incomplete message."""
+        """Number of bytes that `feed` has not yielded yet."""
         return len(self._buffer)
 
     def feed(self, data: bytes) -> Iterator[Message]:
@@ -55,66 +55,39 @@ class Messages:
         Raises:
             GobError: the stream is not valid after these messages.
         """
-        found: list[Message] = []
-        failure: GobError | None = None
-        try:
-            self._split(data, found)
-        except GobError as error:
-            failure = error
-        yield from found
-        if failure is not None:
-            raise failure
-
-    def _split(self, data: bytes, found: list[Message]) -> None:
-        if self._skipping:
-            dropped = min(self._skipping, len(data))
-            self._skipping -= dropped
+        buffer = self._buffer
+        buffer += data
+        while buffer:
             if self._skipping:
-                return
-            found.append(Oversized(self._size))
-            data = data[dropped:]
-        held = self._buffer
-        held += data
-        # Wait until the incomplete message is complete.
-        if len(held) < self._needed:
-            return
-        at = 0
-        while at < len(held):
-            head = _length(held, at)
+                dropped = min(self._skipping, len(buffer))
+                del buffer[:dropped]
+                self._skipping -= dropped
+                if not self._skipping:
+                    yield Oversized(self._size)
+                continue
+            head = _length(buffer)
             if head is None:
-                break
+                return
             size, begin = head
+            end = begin + size
+            if size > SKIPPED_BYTES_MAX:
+                raise GobError("invalid message length")
             if size > self._bytes_max:
-                if size > SKIPPED_BYTES_MAX:
-                    raise GobError("invalid message length")
-                have = len(held) - begin
-                if have < size:
-                    self._size, self._skipping = size, size - have
-                    held.clear()
-                    self._needed = 0
-                    return
-                found.append(Oversized(size))
-            elif begin + size > len(held):
-                self._needed = begin + size - at
-                break
+                self._size, self._skipping = size, end
+            elif end > len(buffer):
+                return
             else:
-                found.append(bytes(held[begin : begin + size]))
-            at = begin + size
-        else:
-            self._needed = 0
-        if at:
-            del held[:at]
+                message = bytes(buffer[begin:end])
+                del buffer[:end]
+                yield message
 
 
-def _length(held: bytearray, at: int) -> tuple[int, int] | None:
-    """Return the length of a message and its offset; None if the length is incomplete."""
-    first = held[at]
+def _length(buffer: bytearray) -> tuple[int, int] | None:
+    """Return the length of the first message and its offset; None if the length is incomplete."""
+    first = buffer[0]
     if first < 0x80:
-        return first, at + 1
-    count = 256 - first
-    if count >= _LENGTH_BYTES_MAX:
+        return first, 1
+    end = 1 + 256 - first
+    if end > _LENGTH_BYTES_MAX:
         raise GobError("gob: encoded unsigned integer out of range")
-    end = at + 1 + count
-    if end > len(held):
-        return None
-    return int.from_bytes(held[at + 1 : end]), end
+    return (int.from_bytes(buffer[1:end]), end) if end <= len(buffer) else None
