@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import psycopg
@@ -12,9 +13,11 @@ from coterie.fronts.beanstalkd.server import BeanstalkdFront
 from coterie.fronts.node_client import NodeClient
 from coterie.fronts.postgres.front import PostgresFront
 from coterie.fronts.postgres.functions import parse_columns
+from coterie.fronts.sessionlock.http import SessionLockFront
 from coterie.gateway.access import FrontGuard
 from coterie.gateway.principals import Principals, rights_of, root_token
 from coterie.testing.local_node import LocalNode
+from tests.fronts.asking import asking
 from tests.fronts.beanstalkd_client import BeanstalkClient
 from tests.fronts.context import context_of
 from tests.fronts.test_postgres import HOST, connected, one
@@ -43,6 +46,18 @@ async def test_clients_of_a_front_have_the_rights_of_a_role() -> None:
     finally:
         await beanstalk.close()
         await front.stop(1.0)
+
+
+async def test_session_lock_over_http_reports_a_missing_right() -> None:
+    """With status 403, and the same SQLSTATE as for PostgreSQL drivers."""
+    node = LocalNode()
+    node.carry_out(SetRole("legacy", ("use tasks/mail",)))
+    client = NodeClient(node, guard=FrontGuard(node, lambda access: rights_of(access, ["legacy"])))
+    async with asking(SessionLockFront(replace(context_of(node), client=client)), node) as api:
+        tasks = {"tasks": [{"id": 1}]}
+        assert (await api.call("POST", "/mail/add_tasks", json=tasks)).status == 204
+        refused = await api.call("POST", "/other/add_tasks", json=tasks)
+        assert (refused.status, json.loads(refused.body)["sqlstate"]) == (403, "42501")
 
 
 async def test_the_password_of_a_postgres_user_is_a_token() -> None:

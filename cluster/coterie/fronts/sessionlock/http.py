@@ -11,8 +11,9 @@ arguments. The original has no HTTP API; names and error codes are those of its 
     finish_tasks  {"ids": ["1", 2]}                    204
     add_tasks     {"tasks": [{"id": "1", "data": "…"}]}  204
 
-An error is `{"sqlstate", "message"}`: 404 SL001 session not found, 400 22023 invalid arguments, 503
-53400 limit reached, 503 57P03 cluster unavailable, nothing happened, 504 08007 unknown outcome.
+An error is `{"sqlstate", "message"}`: 404 SL001 session not found, 400 22023 invalid arguments, 403
+42501 missing right, 503 53400 limit reached, 503 57P03 cluster unavailable, nothing happened, 504 08007
+unknown outcome.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 _STATUSES: Final = {
     "SL001": HTTPStatus.NOT_FOUND,
     "22023": HTTPStatus.BAD_REQUEST,
+    "42501": HTTPStatus.FORBIDDEN,
     "53400": HTTPStatus.SERVICE_UNAVAILABLE,
     "57P03": HTTPStatus.SERVICE_UNAVAILABLE,
     "08007": HTTPStatus.GATEWAY_TIMEOUT,
