@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import aiohttp
 import yarl
 
-from coterie.fronts.front import Front
+from coterie.fronts.front import Front, FrontServer
 from coterie.node.clock import monotonic
 
 HOST = "127.0.0.1"
-TURNS_MAX = 20_000
+
+S = TypeVar("S", bound=FrontServer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,24 +69,30 @@ class Asker:
 
 
 @contextlib.asynccontextmanager
+async def started(server: S, tls: ssl.SSLContext | None = None) -> AsyncIterator[S]:
+    """Run a front or server on a free port until the end of the block."""
+    await server.start(HOST, 0, tls)
+    try:
+        yield server
+    finally:
+        await server.stop(1.0)
+
+
+@contextlib.asynccontextmanager
 async def asking(front: Front, node: Any) -> AsyncIterator[Asker]:
     """Start a front, and yield a client."""
-    await front.start(HOST, 0)
-    try:
-        connector = aiohttp.TCPConnector(limit=0)
-        async with aiohttp.ClientSession(connector=connector) as session:
-            asker = Asker(front, node, session)
-            try:
-                yield asker
-            finally:
-                await asker.end()
-    finally:
-        await front.stop(1.0)
+    connector = aiohttp.TCPConnector(limit=0)
+    async with started(front), aiohttp.ClientSession(connector=connector) as session:
+        asker = Asker(front, node, session)
+        try:
+            yield asker
+        finally:
+            await asker.end()
 
 
-async def until(condition: Callable[[], bool], *, within_s: float = 10.0) -> None:
+async def until(condition: Callable[[], object], *, within_s: float = 20.0) -> None:
     """Wait until a condition is true, or fail."""
     late_s = monotonic() + within_s
     while not condition():
-        assert monotonic() < late_s, "it did not come to that"
+        assert monotonic() < late_s, "the condition is still false"
         await asyncio.sleep(0.001)

@@ -17,6 +17,7 @@ from coterie.fronts.gohttp import durations, gojson, messages, queries
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, Serve
 from coterie.fronts.gohttp.routers import HttpRouter, ServeMux
 from coterie.fronts.gohttp.server import GoServer
+from tests.fronts.asking import until
 from tests.node.scarce import scarce_descriptors
 from tests.walks import scaled
 
@@ -351,23 +352,6 @@ def test_days_are_optional() -> None:
     assert durations.parse("1d12h", days=True) == 36 * durations.HOUR
 
 
-@pytest.mark.parametrize(
-    ("ns", "text"),
-    [
-        (0, "0s"),
-        (1, "1ns"),
-        (1_100, "1.1µs"),
-        (2_200_000, "2.2ms"),
-        (60_000_000_000, "1m0s"),
-        (4_530_918_000_000, "1h15m30.918s"),
-        (-500, "-500ns"),
-    ],
-)
-def test_durations_are_formatted(ns: int, text: str) -> None:
-    """As Duration.String does."""
-    assert durations.text_of(ns) == text
-
-
 @given(st.text(max_size=30) | st.from_regex(r"[-+]?([0-9]{0,25}\.?[0-9]{0,25}[a-zµ]{0,2}){0,3}"))
 def test_random_durations_raise_no_other_error(text: str) -> None:
     with contextlib.suppress(durations.BadDuration):
@@ -413,13 +397,6 @@ async def _rest(reader: asyncio.StreamReader) -> bytes:
         return await reader.read()
     except ConnectionError:
         return b""
-
-
-async def _until(condition: object) -> None:
-    assert callable(condition)
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def _echo(request: GoRequest) -> GoResponse:
@@ -491,7 +468,7 @@ async def test_requests_that_wait_are_cancelled_after_a_half_close() -> None:
             await reader.readuntil(b"/a")
             writer.write_eof()
             assert await _rest(reader) == b""
-        await _until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 0)
 
 
 @pytest.mark.both_loops
@@ -573,7 +550,7 @@ async def test_a_disconnect_cancels_the_handler() -> None:
             await begun.wait()
             writer.write_eof()
             await asyncio.wait_for(ended.wait(), 20)
-        await _until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 0)
 
 
 @pytest.mark.both_loops
@@ -606,8 +583,8 @@ async def test_a_client_that_does_not_read_is_disconnected() -> None:
     await server.start(HOST, 0)
     async with _dialled(server) as (_, writer):
         writer.write(_get("/"))
-        await _until(lambda: server.connections == 1)
-        await _until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 1)
+        await until(lambda: server.connections == 0)
     await server.stop(1.0)
 
 
@@ -629,11 +606,11 @@ async def test_above_the_limit_the_longest_idle_connection_is_closed() -> None:
         one.write(_get("/a"))
         await first.readuntil(b"/a")
         two.write(_get("/hold"))
-        await _until(lambda: server.in_progress == 1)
+        await until(lambda: server.in_progress == 1)
         async with _dialled(server) as (third, three):
             three.write(_get("/hold"))
             assert await _rest(first) == b""
-            await _until(lambda: server.in_progress == 2)
+            await until(lambda: server.in_progress == 2)
             async with _dialled(server) as (fourth, four):
                 four.write(_get("/"))
                 assert await _rest(fourth) == b""
@@ -692,7 +669,7 @@ async def test_an_incomplete_body_is_not_logged(
         writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab")
         writer.write_eof()
         assert await reader.read() == b""
-        await _until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 0)
     assert not caplog.records
 
 
@@ -714,7 +691,7 @@ async def test_reserved_descriptors_are_not_used_for_clients() -> None:
     released = asyncio.Event()
     async with _serving(serve) as server, _dialled(server) as (first, one):
         one.write(_get("/"))
-        await _until(lambda: server.in_progress == 1)
+        await until(lambda: server.in_progress == 1)
         with scarce_descriptors():
             async with _dialled(server) as (second, two):
                 two.write(_get("/"))
@@ -742,9 +719,9 @@ async def test_a_connection_with_unsent_data_is_not_idle() -> None:
         one.write(_get("/"))
         await first.readuntil(b"\r\n\r\n")
         async with _dialled(server):
-            await _until(lambda: server.refused == 1)
+            await until(lambda: server.refused == 1)
         assert await first.readexactly(size) == b"a" * size
-        await _until(lambda: not server.in_progress)
+        await until(lambda: not server.in_progress)
         async with _dialled(server) as (second, two):
             two.write(_get("/"))
             assert (await second.readuntil(b" ")) == b"HTTP/1.1 "
@@ -861,7 +838,7 @@ async def test_random_data_does_not_stop_the_server() -> None:
                 writer.write(data)
                 writer.write_eof()
                 await _rest(reader)
-        await _until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 0)
         async with _dialled(server) as (reader, writer):
             writer.write(_get("/after"))
             assert (await reader.readuntil(b"/after")).startswith(b"HTTP/1.1 200 ")

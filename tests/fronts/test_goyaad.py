@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from typing import Any
 
 import pytest
@@ -30,6 +30,7 @@ from coterie.fronts.goyaad.rpc import (
 )
 from coterie.fronts.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
+from tests.fronts.asking import until
 from tests.fronts.context import WALL_MS, context_of
 from tests.fronts.goyaad_client import SECOND_NS, GoyaadClient, RpcError
 from tests.walks import scaled
@@ -68,13 +69,6 @@ async def place() -> AsyncIterator[Place]:
     for client in place.clients:
         await client.close()
     await place.front.stop(1.0)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait until a condition is true."""
-    async with asyncio.timeout(10.0):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def refused(answer: Awaitable[Any]) -> str:

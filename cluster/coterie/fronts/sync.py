@@ -75,13 +75,7 @@ NEW_CLIENTS_S: Final = 0.2
 COLLECT_EVERY_MS: Final = 5 * 60_000
 """The interval in which the original destroys unused queues."""
 
-_TIMEOUTS: Final = {
-    "wait_timeout": "invalid wait timeout",
-    "accept_timeout": "invalid accept timeout",
-    "done_timeout": "invalid done timeout",
-    "unused_destroy_timeout": "invalid unused destroy timeout",
-}
-_OVERRIDES: Final = tuple(_TIMEOUTS)[:3]
+_OVERRIDES: Final = ("wait_timeout", "accept_timeout", "done_timeout")
 
 _CANONICAL = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _HYPHENATED = re.compile(rb"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
@@ -151,19 +145,17 @@ class SyncFront(Front):
 
     async def _new(self, request: GoRequest, _: Mapping[str, str]) -> GoResponse:
         form = request.form()
-        times: dict[str, int | None] = {}
-        for name, message in _TIMEOUTS.items():
-            try:
-                times[name] = self._timeout_ms(queries.first(form, name))
-            except durations.BadDuration:
-                return error_response(message, 400)
-        unused_ms = _or(times["unused_destroy_timeout"], UNUSED_DESTROY_TIMEOUT_MS)
+        try:
+            times = self._timeouts_ms(form, *_OVERRIDES, "unused_destroy_timeout")
+        except durations.BadDuration as error:
+            return error_response(str(error), 400)
+        unused_ms = times.get("unused_destroy_timeout", UNUSED_DESTROY_TIMEOUT_MS)
         fifo = self._new_uuid()
         command = CreateFifo(
             fifo,
-            _or(times["wait_timeout"], WAIT_TIMEOUT_MS),
-            _or(times["accept_timeout"], ACCEPT_TIMEOUT_MS),
-            _or(times["done_timeout"], DONE_TIMEOUT_MS),
+            times.get("wait_timeout", WAIT_TIMEOUT_MS),
+            times.get("accept_timeout", ACCEPT_TIMEOUT_MS),
+            times.get("done_timeout", DONE_TIMEOUT_MS),
             COLLECT_EVERY_MS if unused_ms == SHORTEST_MS else unused_ms,
             allow_overrides=queries.first(form, "allow_overrides") == "true",
             drops_tickets=True,
@@ -180,23 +172,16 @@ class SyncFront(Front):
         fifo = parse_uuid(found["uuid"])
         if fifo is None:
             return error_response("invalid uuid", 400)
-        form = request.form()
-        times: dict[str, int | None] = {}
-        message = None
-        for name in _OVERRIDES:
-            try:
-                times[name] = self._timeout_ms(queries.first(form, name))
-            except durations.BadDuration:
-                message = _TIMEOUTS[name]
-                break
         try:
-            if message is not None:
+            try:
+                times = self._timeouts_ms(request.form(), *_OVERRIDES)
+            except durations.BadDuration as invalid:
                 machine = await self._client.read()
                 info = machine.fifos.view(fifo, machine.now_ms)
                 if info is None:
                     return _NO_FIFO
                 if info.allow_overrides:
-                    return error_response(message, 400)
+                    return error_response(str(invalid), 400)
                 times = {}
             ticket = self._new_uuid()
             command = JoinFifo(
@@ -212,11 +197,9 @@ class SyncFront(Front):
             return failure(error, "db query failed")
         if isinstance(outcome, FifoJoined):
             return json_response({"ticket": ticket})
-        return (
-            _NO_FIFO
-            if isinstance(outcome, FifoNotFound)
-            else error_response("db create failed", 500)
-        )
+        if isinstance(outcome, FifoNotFound):
+            return _NO_FIFO
+        return error_response("db create failed", 500)
 
     async def _wait(self, _: GoRequest, found: Mapping[str, str]) -> GoResponse:
         ticket, fifo = parse_uuid(found["ticket"]), found["uuid"]
@@ -332,14 +315,23 @@ class SyncFront(Front):
     def _new_uuid(self) -> str:
         return str(uuid.UUID(bytes=self._random_bytes(16), version=4))
 
-    def _timeout_ms(self, text: str) -> int | None:
-        """Return a timeout for the state machine: 0 for no timeout; None if the text is empty.
+    def _timeouts_ms(self, form: dict[str, list[str]], *names: str) -> dict[str, int]:
+        """Return the timeouts that a request has, by name.
 
         Raises:
-            BadDuration: the text is not valid.
+            BadDuration: one of them is not valid; with the message for the client.
         """
-        if not text:
-            return None
+        times = {}
+        for name in names:
+            if text := queries.first(form, name):
+                try:
+                    times[name] = self._timeout_ms(text)
+                except durations.BadDuration:
+                    raise durations.BadDuration(f"invalid {name.replace('_', ' ')}") from None
+        return times
+
+    def _timeout_ms(self, text: str) -> int:
+        """Return a timeout for the state machine: 0 for no timeout."""
         length_ns = durations.parse(text, days=not self._is_strict)
         if length_ns == 0 and not self._is_strict:
             return 0
@@ -373,7 +365,3 @@ def _timeout_of(turn: FifoTicketView | None, after_ms: int) -> str | None:
     if turn.state == NOTIFIED:
         return "was not accepted in time"
     return "was not marked as done in time"
-
-
-def _or(value_ms: int | None, default_ms: int) -> int:
-    return default_ms if value_ms is None else value_ms

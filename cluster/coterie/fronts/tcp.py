@@ -34,8 +34,8 @@ class ClientReader(asyncio.StreamReader):
         unread: number of bytes that were received, but not read.
     """
 
-    def __init__(self, limits: Limits, *, limit: int, loop: asyncio.AbstractEventLoop):
-        super().__init__(limit=limit, loop=loop)
+    def __init__(self, limits: Limits, *, loop: asyncio.AbstractEventLoop):
+        super().__init__(limit=READ_BYTES, loop=loop)
         self.parsing: Callable[[], int] = int
         self._limits = limits
         self.unread = 0
@@ -91,23 +91,14 @@ class TcpServer:
     Args:
         name: for log messages.
         connections_max: further connections are closed immediately.
-        read_bytes: maximum length of a line for `StreamReader.readline`.
     """
 
-    def __init__(
-        self,
-        name: str,
-        serve: Serve,
-        *,
-        connections_max: int = CONNECTIONS_MAX,
-        read_bytes: int = READ_BYTES,
-    ):
+    def __init__(self, name: str, serve: Serve, *, connections_max: int = CONNECTIONS_MAX):
         self.name = name
         self._serve = serve
         self._limits = Limits(
             limit=connections_max, head_timeout_s=math.inf, idle_timeout_s=math.inf, clock=monotonic
         )
-        self._read_bytes = read_bytes
         self._listening: list[asyncio.Server] = []
         self._open: set[asyncio.Task[None]] = set()
 
@@ -126,9 +117,7 @@ class TcpServer:
         """Number of connections that were refused."""
         return self._limits.refused
 
-    async def start(
-        self, host: str, port: int, tls: ssl.SSLContext | None = None, *, backlog: int = 1024
-    ) -> None:
+    async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on an address.
 
         Raises:
@@ -137,7 +126,7 @@ class TcpServer:
         loop = asyncio.get_running_loop()
 
         def accept() -> asyncio.Protocol:
-            reader = ClientReader(self._limits, limit=self._read_bytes, loop=loop)
+            reader = ClientReader(self._limits, loop=loop)
             return asyncio.StreamReaderProtocol(reader, self._on_connection, loop=loop)
 
         def accept_tls() -> asyncio.Protocol:
@@ -145,7 +134,7 @@ class TcpServer:
             return Handshake(tls, self._limits, accept)
 
         server = await loop.create_server(
-            accept if tls is None else accept_tls, host, port, backlog=backlog
+            accept if tls is None else accept_tls, host, port, backlog=1024
         )
         for listening in server.sockets:
             keep_alive(listening)

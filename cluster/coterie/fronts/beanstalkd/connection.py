@@ -46,17 +46,16 @@ from coterie.fronts.beanstalkd.stats import BeanstalkdStats
 from coterie.fronts.beanstalkd.tubes import DEFAULT, TubesInUse
 from coterie.fronts.front import FrontContext
 from coterie.fronts.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
-from coterie.fronts.tcp import ClientReader
+from coterie.fronts.tcp import READ_BYTES, ClientReader
 
 SAFETY_MARGIN_MS: Final = 1_000
 """In this time before a reservation ends, the client gets DEADLINE_SOON instead of waiting."""
 
-_READ_BYTES: Final = 64 * 1024
 _READ_AHEAD_BYTES: Final = 1024 * 1024
 _REPLIES_BYTES_MAX: Final = 256 * 1024
 _PUTS_MAX: Final = 256
 _PUT_BYTES_MAX: Final = 512 * 1024
-_JOB_ID_MAX: Final = 2**62
+_JOB_IDS: Final = range(1, 2**62 + 1)
 _LOCAL_OPS: Final = frozenset(
     {"use", "watch", "ignore", "list-tube-used", "list-tubes-watched", "quit"}
 )
@@ -156,7 +155,7 @@ class BeanstalkdConnection:
         await self._flush()
         self.is_idle = True
         if self._reading is None:
-            data = await self._reader.read(_READ_BYTES)
+            data = await self._reader.read(READ_BYTES)
         else:
             data = await self._reading
             self._reading = None
@@ -368,7 +367,7 @@ class BeanstalkdConnection:
             while True:
                 tasks: list[asyncio.Task[Outcome] | asyncio.Task[bytes]] = [running]
                 if self._reading is None and self._parser.buffered < _READ_AHEAD_BYTES:
-                    self._reading = asyncio.create_task(self._reader.read(_READ_BYTES))
+                    self._reading = asyncio.create_task(self._reader.read(READ_BYTES))
                 if self._reading is not None:
                     tasks.append(self._reading)
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -478,8 +477,6 @@ class BeanstalkdConnection:
 def _found_reply(job: JobView | None) -> bytes:
     return replies.NOT_FOUND if job is None else replies.found(job.job, job.body)
 
-
-_JOB_IDS: Final = range(1, _JOB_ID_MAX + 1)
 
 _METHODS: Final[Mapping[str, _Method]] = MappingProxyType(
     {

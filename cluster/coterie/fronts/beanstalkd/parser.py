@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from coterie.fronts.beanstalkd import replies
 
@@ -97,9 +97,10 @@ class Parser:
         """Return the next request, or None if more data is needed."""
         while True:
             if self._skip:
-                if not self._skipped():
-                    return None
-                return _TOO_BIG
+                count = min(self._skip, self.buffered)
+                self._skip -= count
+                self._at += count
+                return None if self._skip else _TOO_BIG
             if self._put is not None:
                 return self._body(self._put)
             line = self._line()
@@ -116,12 +117,6 @@ class Parser:
                 return _BAD_PUT
             else:
                 self._put = request
-
-    def _skipped(self) -> bool:
-        count = min(self._skip, self.buffered)
-        self._skip -= count
-        self._at += count
-        return self._skip == 0
 
     def _body(self, put: _PutLine) -> BeanstalkdRequest | None:
         if self.buffered < put.size + 2:
@@ -180,53 +175,42 @@ def _parse(line: bytes) -> BeanstalkdRequest | _PutLine:
     return _UNKNOWN
 
 
-def _number(rest: bytes, most: int, *, is_last: bool = True) -> tuple[int, bytes]:
-    match = _NUMBER.match(rest)
-    if match is None:
-        raise _BadFormat
-    number, rest = int(match[1]), rest[match.end() :]
-    if number > most or (is_last and rest):
-        raise _BadFormat
-    return number, rest
+def _read_numbers(rest: bytes, limits: Iterable[int]) -> tuple[list[int], bytes]:
+    """Read one number for each limit; return them, and the rest of the line."""
+    numbers = []
+    for most in limits:
+        match = _NUMBER.match(rest)
+        if match is None or (number := int(match[1])) > most:
+            raise _BadFormat
+        numbers.append(number)
+        rest = rest[match.end() :]
+    return numbers, rest
 
 
 def _put(_: str, rest: bytes) -> _PutLine:
-    priority, rest = _number(rest, _UINT32_MAX, is_last=False)
-    delay_s, rest = _number(rest, _UINT32_MAX, is_last=False)
-    ttr_s, rest = _number(rest, _UINT32_MAX, is_last=False)
-    size, rest = _number(rest, _UINT32_MAX, is_last=False)
+    (priority, delay_s, ttr_s, size), rest = _read_numbers(rest, (_UINT32_MAX,) * 4)
     return _PutLine(priority, delay_s, ttr_s, size, is_exact=not rest)
 
 
-def _bare(op: str, rest: bytes) -> BeanstalkdRequest:
-    if rest:
-        raise _BadFormat
-    return BeanstalkdRequest(op)
+def _numeric(**limits: int) -> _Parse:
+    """Return the parser of a command that has only numbers: these fields, with their maxima."""
+
+    def parse(op: str, rest: bytes) -> BeanstalkdRequest:
+        numbers, rest = _read_numbers(rest, limits.values())
+        if rest:
+            raise _BadFormat
+        fields: dict[str, Any] = dict(zip(limits, numbers, strict=True))
+        return BeanstalkdRequest(op, **fields)
+
+    return parse
+
+
+_bare = _numeric()
+_job = _numeric(number=_UINT64_MAX)
 
 
 def _quit(op: str, _: bytes) -> BeanstalkdRequest:
     return BeanstalkdRequest(op)
-
-
-def _job(op: str, rest: bytes) -> BeanstalkdRequest:
-    return BeanstalkdRequest(op, number=_number(rest, _UINT64_MAX)[0])
-
-
-def _timeout(op: str, rest: bytes) -> BeanstalkdRequest:
-    return BeanstalkdRequest(op, number=_number(rest, _TIMEOUT_S_MAX)[0])
-
-
-def _release(op: str, rest: bytes) -> BeanstalkdRequest:
-    job, rest = _number(rest, _UINT64_MAX, is_last=False)
-    priority, rest = _number(rest, _UINT32_MAX, is_last=False)
-    delay_s, _ = _number(rest, _UINT32_MAX)
-    return BeanstalkdRequest(op, number=job, priority=priority, delay_s=delay_s)
-
-
-def _bury(op: str, rest: bytes) -> BeanstalkdRequest:
-    job, rest = _number(rest, _UINT64_MAX, is_last=False)
-    priority, _ = _number(rest, _UINT32_MAX)
-    return BeanstalkdRequest(op, number=job, priority=priority)
 
 
 def _kick(op: str, rest: bytes) -> BeanstalkdRequest:
@@ -263,12 +247,12 @@ _PARSERS: Final[Mapping[bytes, _Parse]] = MappingProxyType(
         b"peek-ready": _bare,
         b"peek-delayed": _bare,
         b"peek-buried": _bare,
-        b"reserve-with-timeout ": _timeout,
+        b"reserve-with-timeout ": _numeric(number=_TIMEOUT_S_MAX),
         b"reserve-job ": _job,
         b"reserve": _bare,
         b"delete ": _job,
-        b"release ": _release,
-        b"bury ": _bury,
+        b"release ": _numeric(number=_UINT64_MAX, priority=_UINT32_MAX, delay_s=_UINT32_MAX),
+        b"bury ": _numeric(number=_UINT64_MAX, priority=_UINT32_MAX),
         b"kick ": _kick,
         b"kick-job ": _job,
         b"touch ": _job,

@@ -1,4 +1,4 @@
-"""Parse and format durations as Go's package time does, in nanoseconds."""
+"""Parse durations as Go's package time does, in nanoseconds."""
 
 from __future__ import annotations
 
@@ -77,30 +77,6 @@ def parse(text: str, *, days: bool = False) -> int:
     if total > 2**63 - 1:
         raise invalid
     return total
-
-
-def text_of(duration_ns: int) -> str:
-    """Return a duration as `Duration.String` does: "1h15m30.918s"."""
-    if duration_ns == 0:
-        return "0s"
-    sign, size = ("-", -duration_ns) if duration_ns < 0 else ("", duration_ns)
-    for unit, length in (("ns", NS), ("µs", US), ("ms", MS)):
-        if size < length * 1_000:
-            return f"{sign}{_decimal(size, length)}{unit}"
-    minutes, rest = divmod(size, MINUTE)
-    text = f"{_decimal(rest, SECOND)}s"
-    if minutes:
-        hours, minutes = divmod(minutes, 60)
-        text = f"{minutes}m{text}"
-        if hours:
-            text = f"{hours}h{text}"
-    return sign + text
-
-
-def _decimal(value: int, unit: int) -> str:
-    whole, rest = divmod(value, unit)
-    digits = str(rest).rjust(len(str(unit)) - 1, "0").rstrip("0") if rest else ""
-    return f"{whole}.{digits}" if digits else str(whole)
 
 
 def _quoted(text: str) -> str:

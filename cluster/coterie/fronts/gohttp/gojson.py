@@ -7,25 +7,18 @@ own order, like a Go struct; for a Go map, use `go_map`.
 from __future__ import annotations
 
 import base64
+import json
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from decimal import Decimal
 from typing import TypeVar
 
 T = TypeVar("T")
 
-_SPECIAL = re.compile('["\\\\<>&\x00-\x1f\x7f\u2028\u2029\ud800-\udfff]')
-_SHORT = {
-    '"': '\\"',
-    "\\": "\\\\",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\x7f": "\x7f",
-}
+# Go escapes these characters, unlike Python.
+_SPECIAL = re.compile("[<>&\u2028\u2029\ud800-\udfff]")
+_ENCODER = json.JSONEncoder(ensure_ascii=False)
 
 
 def encode(value: object) -> bytes:
@@ -34,9 +27,7 @@ def encode(value: object) -> bytes:
     Raises:
         TypeError, ValueError: JSON cannot represent it.
     """
-    parts: list[str] = []
-    _write(value, parts)
-    return "".join(parts).encode()
+    return _SPECIAL.sub(_escape, _text(value)).encode()
 
 
 def go_map(items: Mapping[str, T]) -> dict[str, T]:
@@ -46,53 +37,25 @@ def go_map(items: Mapping[str, T]) -> dict[str, T]:
 
 def encode_map(items: Mapping[str, bytes]) -> bytes:
     """Return a Go map whose values are already JSON."""
-    members = (quoted(name).encode() + b":" + value for name, value in go_map(items).items())
+    members = (encode(name) + b":" + value for name, value in go_map(items).items())
     return b"{" + b",".join(members) + b"}"
 
 
-def _write(value: object, parts: list[str]) -> None:
-    if value is None:
-        parts.append("null")
-    elif isinstance(value, bool):
-        parts.append("true" if value else "false")
-    elif isinstance(value, int):
-        parts.append(str(value))
-    elif isinstance(value, float):
-        parts.append(_float(value))
-    elif isinstance(value, str):
-        parts.append(quoted(value))
-    elif isinstance(value, (bytes, bytearray)):
-        parts.append(f'"{base64.b64encode(value).decode()}"')
-    elif isinstance(value, Mapping):
-        parts.append("{")
-        for number, (name, item) in enumerate(value.items()):
-            parts.append(("," if number else "") + quoted(name) + ":")
-            _write(item, parts)
-        parts.append("}")
-    elif isinstance(value, Sequence):
-        parts.append("[")
-        for number, item in enumerate(value):
-            if number:
-                parts.append(",")
-            _write(item, parts)
-        parts.append("]")
-    else:
-        raise TypeError(f"not representable in JSON: {type(value).__name__}")
-
-
-def quoted(text: str) -> str:
-    """Return a JSON string that is safe in HTML; invalid UTF-8 becomes U+FFFD."""
-    return f'"{_SPECIAL.sub(_escape, text)}"'
+def _text(value: object) -> str:
+    if isinstance(value, float):
+        return _float(value)
+    if isinstance(value, bytes):
+        return f'"{base64.b64encode(value).decode()}"'
+    if isinstance(value, Mapping):
+        return "{" + ",".join(f"{_text(name)}:{_text(item)}" for name, item in value.items()) + "}"
+    if isinstance(value, list | tuple):
+        return "[" + ",".join(map(_text, value)) + "]"
+    return _ENCODER.encode(value)
 
 
 def _escape(match: re.Match[str]) -> str:
-    char = match[0]
-    short = _SHORT.get(char)
-    if short is not None:
-        return short
-    if "\ud800" <= char <= "\udfff":
-        return "\\ufffd"
-    return f"\\u{ord(char):04x}"
+    """Escape a character for HTML or JavaScript; invalid UTF-8 becomes U+FFFD."""
+    return "\\ufffd" if match[0] >= "\ud800" else f"\\u{ord(match[0]):04x}"
 
 
 def _float(value: float) -> str:

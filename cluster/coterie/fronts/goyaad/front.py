@@ -118,7 +118,7 @@ class GoyaadFront(Front):
 
     def __init__(self, context: FrontContext):
         self._context = context
-        self._server = TcpServer("goyaad", self._serve, read_bytes=READ_BYTES)
+        self._server = TcpServer("goyaad", self._serve)
         self._sessions = SessionKeeper(context)
         self._connections: set[_Connection] = set()
         self._is_draining = False

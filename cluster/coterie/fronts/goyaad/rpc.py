@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from coterie.fronts.gob.decoder import Decoder, StructType, Value
@@ -96,8 +97,7 @@ class RpcReader:
                     yield request
         except GobError as error:
             if self._header is not None:
-                yield self._bad_call(*self._header, str(error))
-                self._header = None
+                yield self._bad_call(str(error))
             raise BrokenStream(str(error)) from None
 
     def end(self) -> BadCall | None:
@@ -105,32 +105,32 @@ class RpcReader:
         if self._header is None:
             return None
         is_clean = self._messages.is_between and not self._has_types
-        return self._bad_call(*self._header, "EOF" if is_clean else "unexpected EOF")
+        return self._bad_call("EOF" if is_clean else "unexpected EOF")
 
     def _handle(self, message: bytes | Oversized) -> RpcRequest | None:
-        header = self._header
         if isinstance(message, Oversized):
-            if header is None:
-                raise BrokenStream(f"a request's header of {message.size} bytes")
-            self._header = None
-            text = f"Rejecting job. {message.size} bytes are more than {MESSAGE_BYTES_MAX}"
-            return self._bad_call(*header, text)
+            if self._header is None:
+                raise BrokenStream(f"request header too large: {message.size} bytes")
+            return self._bad_call(
+                f"Rejecting job. {message.size} bytes are more than {MESSAGE_BYTES_MAX}"
+            )
         try:
             value = self._decoder.message(message)
             if value is None:
                 self._has_types = True
-                return None
-            if header is None:
+            elif self._header is None:
                 self._header = self._read_header(value)
                 self._has_types = False
-                return None
+            else:
+                method, seq = self._header
+                argument = _parser_of(method)(self._decoder, value)
+                self._header = None
+                return RpcCall(method, seq, argument, len(message))
         except GobError as error:
-            if header is None:
+            if self._header is None:
                 raise BrokenStream(f"rpc: server cannot decode request: {error}") from None
-            self._header = None
-            return self._bad_call(*header, str(error))
-        self._header = None
-        return self._call(*header, value, len(message))
+            return self._bad_call(str(error))
+        return None
 
     def _read_header(self, value: Value) -> tuple[str, int]:
         found = _struct(self._decoder, value, REQUEST, "rpc.Request")
@@ -139,19 +139,15 @@ class RpcReader:
             raise GobError("the name of a method is too long")
         return method, seq
 
-    def _call(self, method: str, seq: int, value: Value, size: int) -> RpcRequest:
-        read = _parser_of(method)
-        if isinstance(read, str):
-            return BadCall(method, seq, read)
+    def _bad_call(self, error: str) -> BadCall:
+        """End the current request with an error; that of an unknown method takes precedence."""
+        assert self._header is not None
+        (method, seq), self._header = self._header, None
         try:
-            return RpcCall(method, seq, read(self._decoder, value), size)
-        except GobError as error:
-            return BadCall(method, seq, str(error))
-
-    def _bad_call(self, method: str, seq: int, error: str) -> BadCall:
-        """Return the error for an invalid argument, or that for an unknown method."""
-        read = _parser_of(method)
-        return BadCall(method, seq, read if isinstance(read, str) else error)
+            _parser_of(method)
+        except GobError as unknown:
+            error = str(unknown)
+        return BadCall(method, seq, error)
 
 
 class RpcWriter:
@@ -218,21 +214,6 @@ def _singleton(decoder: Decoder, value: Value, kind: Kind, go_name: str) -> Any:
     return value.value
 
 
-def _job(decoder: Decoder, value: Value) -> dict[str, Any]:
-    return _struct(decoder, value, JOB, "protocol.RPCJob")
-
-
-def _text(decoder: Decoder, value: Value) -> Any:
-    return _singleton(decoder, value, STRING, "string")
-
-
-def _integer(go_name: str) -> Callable[[Decoder, Value], Any]:
-    def read(decoder: Decoder, value: Value) -> Any:
-        return _singleton(decoder, value, INT, go_name)
-
-    return read
-
-
 def _int8(decoder: Decoder, value: Value) -> Any:
     number = _singleton(decoder, value, INT, "int8")
     if not -_INT8_MAX - 1 <= number <= _INT8_MAX:
@@ -243,19 +224,21 @@ def _int8(decoder: Decoder, value: Value) -> Any:
 _Parser: TypeAlias = Callable[[Decoder, Value], Any]
 
 _ARGUMENTS: Mapping[str, _Parser] = {
-    "PutWithID": _job,
-    "Cancel": _text,
-    "Next": _integer("int64"),
+    "PutWithID": partial(_struct, kind=JOB, go_name="protocol.RPCJob"),
+    "Cancel": partial(_singleton, kind=STRING, go_name="string"),
+    "Next": partial(_singleton, kind=INT, go_name="int64"),
     "Ping": _int8,
-    "InspectN": _integer("int"),
+    "InspectN": partial(_singleton, kind=INT, go_name="int"),
 }
 
 
-def _parser_of(method: str) -> _Parser | str:
-    """Return the parser for a method's argument, or the error message for an unknown method."""
+def _parser_of(method: str) -> _Parser:
+    """Return the parser for a method's argument; raise GobError if the method does not exist."""
     service, dot, name = method.rpartition(".")
     if not dot:
-        return f"rpc: service/method request ill-formed: {method}"
+        raise GobError(f"rpc: service/method request ill-formed: {method}")
     if service != SERVICE:
-        return f"rpc: can't find service {method}"
-    return _ARGUMENTS.get(name) or f"rpc: can't find method {method}"
+        raise GobError(f"rpc: can't find service {method}")
+    if name not in _ARGUMENTS:
+        raise GobError(f"rpc: can't find method {method}")
+    return _ARGUMENTS[name]

@@ -18,10 +18,9 @@ from coterie.fronts.postgres.sql import Control
 from coterie.fronts.postgres.statements import Prepared, Statements
 from coterie.fronts.postgres.wire import Bind, Column, Malformed
 from coterie.fronts.sessionlock.errors import SqlError
-from coterie.fronts.tcp import ClientReader
+from coterie.fronts.tcp import READ_BYTES, ClientReader
 from coterie.http.tls import lacks_certificate
 
-READ_BYTES: Final = 64 * 1024
 WRITTEN_BYTES: Final = 64 * 1024
 START_UP_S: Final = 60.0
 """Time limit for the start-up, like PostgreSQL's authentication_timeout."""
@@ -350,7 +349,7 @@ class PostgresConnection:
         if message.name and message.name in self._prepared:
             raise SqlError("42P05", f'prepared statement "{message.name}" already exists')
         if message.name and len(self._prepared) - ("" in self._prepared) >= OBJECTS_MAX:
-            raise SqlError("53400", f"a connection keeps at most {OBJECTS_MAX} prepared statements")
+            raise _too_many("prepared statements")
         statement = statements[0] if statements else None
         self._prepared[message.name] = self._prepare(statement, message.types)
         self._send(wire.PARSE_COMPLETE)
@@ -366,7 +365,7 @@ class PostgresConnection:
         if message.portal and message.portal in self._portals:
             raise SqlError("42P03", f'cursor "{message.portal}" already exists')
         if message.portal and len(self._portals) - ("" in self._portals) >= OBJECTS_MAX:
-            raise SqlError("53400", f"a connection keeps at most {OBJECTS_MAX} portals")
+            raise _too_many("portals")
         formats = _expand_formats(message.formats, len(message.values))
         results = _expand_formats(message.results, len(prepared.columns or ()))
         arguments = tuple(
@@ -427,10 +426,7 @@ class PostgresConnection:
         if isinstance(statement, Control):
             return self._control(statement)
         if self._status == FAILED:
-            raise SqlError(
-                "25P02",
-                "current transaction is aborted, commands ignored until end of transaction block",
-            )
+            raise _aborted()
         assert prepared.columns is not None
         if isinstance(statement, sql.Show):
             return Result(prepared.columns, [(self._setting(statement.name),)])
@@ -458,21 +454,18 @@ class PostgresConnection:
         verb = control.tag
         if verb in {"BEGIN", "START TRANSACTION"}:
             if self._status != IDLE:
-                self._send_warning("25001", "there is already a transaction in progress")
+                self._send(wire.warning("25001", "there is already a transaction in progress"))
             else:
                 self._status, self._has_effects = OPEN, False
         elif verb in {"COMMIT", "ROLLBACK"}:
             if verb == "COMMIT" and self._status == FAILED:
                 verb = "ROLLBACK"
-            self._end_transaction(verb, is_partly="to" in control.words)
+            self._end_transaction(verb, to_savepoint="to" in control.words)
         elif verb in {"SAVEPOINT", "RELEASE"}:
             if self._status == IDLE:
                 raise SqlError("25P01", f"{verb} can only be used in transaction blocks")
         elif self._status == FAILED:
-            raise SqlError(
-                "25P02",
-                "current transaction is aborted, commands ignored until end of transaction block",
-            )
+            raise _aborted()
         elif verb == "SET":
             self._set(control.words)
         elif verb == "RESET":
@@ -485,22 +478,21 @@ class PostgresConnection:
             self._prepared.clear()
         elif verb == "DEALLOCATE" and control.words:
             name = control.words[0]
-            if self._prepared.pop(name, None) is None:
-                raise SqlError("26000", f'prepared statement "{name}" does not exist')
+            self._statement(name)  # Raises if it does not exist.
+            del self._prepared[name]
         return verb
 
-    def _end_transaction(self, verb: str, *, is_partly: bool) -> None:
+    def _end_transaction(self, verb: str, *, to_savepoint: bool) -> None:
         if self._status == IDLE:
-            self._send_warning("25P01", "there is no transaction in progress")
+            self._send(wire.warning("25P01", "there is no transaction in progress"))
             return
         if verb == "ROLLBACK" and self._has_effects:
-            self._send_warning(
-                "01000",
-                "nothing is undone: function calls cannot be rolled back",
+            self._send(
+                wire.warning("01000", "nothing is undone: function calls cannot be rolled back")
             )
             self._has_effects = False
-        self._status = OPEN if is_partly else IDLE
-        if not is_partly:
+        self._status = OPEN if to_savepoint else IDLE
+        if not to_savepoint:
             self._portals.clear()
 
     def _set(self, words: tuple[str, ...]) -> None:
@@ -527,7 +519,7 @@ class PostgresConnection:
     def _change_setting(self, name: str, value: str) -> None:
         """Change a setting, and report it if it is one that drivers use."""
         if name not in self._settings and len(self._settings) >= OBJECTS_MAX:
-            raise SqlError("53400", f"a connection keeps at most {OBJECTS_MAX} settings")
+            raise _too_many("settings")
         if name in _REPORTED_NAMES and self._settings.get(name) != value:
             self._send(wire.parameter_status(_REPORTED_NAMES[name], value))
         self._settings[name] = value
@@ -539,9 +531,6 @@ class PostgresConnection:
         return value
 
     # Helpers.
-
-    def _send_warning(self, code: str, text: str) -> None:
-        self._send(wire.notice(code, text))
 
     def _send_error(self, failure: SqlError) -> None:
         if self._status == OPEN:
@@ -559,6 +548,16 @@ class PostgresConnection:
         if portal is None:
             raise SqlError("34000", f'portal "{name}" does not exist')
         return portal
+
+
+def _aborted() -> SqlError:
+    return SqlError(
+        "25P02", "current transaction is aborted, commands ignored until end of transaction block"
+    )
+
+
+def _too_many(objects: str) -> SqlError:
+    return SqlError("53400", f"too many {objects}; a connection can have at most {OBJECTS_MAX}")
 
 
 def _encoding(name: str) -> str:

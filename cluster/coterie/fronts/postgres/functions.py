@@ -8,22 +8,14 @@ JSON object.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from coterie.api.tasks import AssignedTask
 from coterie.fronts.postgres import values
-from coterie.fronts.postgres.values import (
-    INT4,
-    INT8,
-    INT8S,
-    TEXT,
-    TEXTS,
-    TYPES,
-    VOID,
-    Type,
-)
+from coterie.fronts.postgres.values import INT4, INT8, INT8S, TEXT, TEXTS, TYPES, VOID, Type
 from coterie.fronts.postgres.wire import Column
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.fronts.sessionlock.functions import SessionLock, session_not_found
@@ -81,32 +73,21 @@ class Functions:
         self._session_lock = session_lock
         self._columns = tuple(column_of(name, values.BY_NAME[kind]) for name, kind in columns)
         ids = INT8S if ("id", "bigint") in columns else TEXTS
-        self._by_name: Mapping[str, Function] = {
-            function.name: function
-            for function in (
-                Function("start_session", (), 0, _one("start_session", INT8), False, self._start),
-                Function("bump_session", (INT8,), 1, _one("bump_session", VOID), False, self._bump),
-                Function("end_session", (INT8,), 1, _one("end_session", VOID), False, self._end),
-                Function("get_work", (INT8, INT4), 2, self._columns, True, self._get_work),
-                Function(
-                    "finish_tasks", (ids,), 1, _one("finish_tasks", VOID), False, self._finish
-                ),
-                Function("add_tasks", (ids, TEXTS), 1, _one("add_tasks", VOID), False, self._add),
-                *self._read_only(),
-                *_driver_functions(info),
-            )
-        }
-
-    def _read_only(self) -> Iterator[Function]:
-        """Yield helper functions of the original that change nothing."""
-        name = "throw_session_not_found"
-        yield Function(name, (), 0, _one(name, VOID), False, self._raise_not_found)
-        name = "get_task_count"
-        yield Function(name, (), 0, _one(name, INT4), False, self._count)
-        name = "get_task_count_for_session"
-        yield Function(name, (INT8,), 1, _one(name, INT4), False, self._count_of)
-        name = "get_tasks_for_session"
-        yield Function(name, (INT8,), 1, self._columns, True, self._tasks_of)
+        functions = (
+            _scalar("start_session", (), INT8, session_lock.start_session),
+            _scalar("bump_session", (INT8,), VOID, session_lock.bump_session),
+            _scalar("end_session", (INT8,), VOID, session_lock.end_session),
+            self._table("get_work", (INT8, INT4), session_lock.get_work),
+            _scalar("finish_tasks", (ids,), VOID, self._finish),
+            _scalar("add_tasks", (ids, TEXTS), VOID, self._add)._replace(arguments_min=1),
+            # Helper functions of the original that change nothing.
+            _scalar("throw_session_not_found", (), VOID, self._raise_not_found),
+            _scalar("get_task_count", (), INT4, session_lock.task_count),
+            _scalar("get_task_count_for_session", (INT8,), INT4, self._count_of),
+            self._table("get_tasks_for_session", (INT8,), session_lock.tasks_of),
+            *_driver_functions(info),
+        )
+        self._by_name = {function.name: function for function in functions}
 
     def find(self, name: str, count: int) -> Function | None:
         """Return the function with this name and number of arguments, or None."""
@@ -115,40 +96,29 @@ class Functions:
             return None
         return function
 
-    async def _start(self) -> Sequence[Row]:
-        return [(await self._session_lock.start_session(),)]
+    def _table(
+        self,
+        name: str,
+        types: tuple[int, ...],
+        run: Callable[..., Awaitable[Sequence[AssignedTask]]],
+    ) -> Function:
+        """Return a function whose rows are tasks."""
 
-    async def _bump(self, number: int | None) -> Sequence[Row]:
-        await self._session_lock.bump_session(number or 0)
-        return [("",)]
+        async def rows(*arguments: Any) -> Sequence[Row]:
+            return [tuple(self._cells(task)) for task in await run(*arguments)]
 
-    async def _end(self, number: int | None) -> Sequence[Row]:
-        await self._session_lock.end_session(number or 0)
-        return [("",)]
+        return Function(name, types, len(types), self._columns, True, rows)
 
-    async def _get_work(self, number: int | None, cap: int | None) -> Sequence[Row]:
-        tasks = await self._session_lock.get_work(number or 0, cap)
-        return [tuple(self._cells(task)) for task in tasks]
-
-    async def _raise_not_found(self) -> Sequence[Row]:
+    async def _raise_not_found(self) -> None:
         raise session_not_found()
 
-    async def _count(self) -> Sequence[Row]:
-        return [(await self._session_lock.task_count(),)]
+    async def _count_of(self, number: int | None) -> int:
+        return len(await self._session_lock.tasks_of(number))
 
-    async def _count_of(self, number: int | None) -> Sequence[Row]:
-        return [(len(await self._session_lock.tasks_of(number or 0)),)]
-
-    async def _tasks_of(self, number: int | None) -> Sequence[Row]:
-        return [tuple(self._cells(task)) for task in await self._session_lock.tasks_of(number or 0)]
-
-    async def _finish(self, ids: Sequence[Any] | None) -> Sequence[Row]:
+    async def _finish(self, ids: Sequence[Any] | None) -> None:
         await self._session_lock.finish_tasks(str(id) for id in ids or () if id is not None)
-        return [("",)]
 
-    async def _add(
-        self, ids: Sequence[Any] | None, data: Sequence[Any] | None = None
-    ) -> Sequence[Row]:
+    async def _add(self, ids: Sequence[Any] | None, data: Sequence[Any] | None = None) -> None:
         named = [str(id) for id in ids or () if id is not None]
         texts: Sequence[Any] = [None] * len(named) if data is None else data
         if len(texts) != len(named):
@@ -159,7 +129,6 @@ class Functions:
                 for id, text in zip(named, texts, strict=True)
             ]
         )
-        return [("",)]
 
     def _cells(self, task: AssignedTask) -> Iterator[Any]:
         fields: Mapping[str, Any] | None = None
@@ -185,8 +154,16 @@ def column_of(name: str, kind: Type) -> Column:
     return Column(name, kind.oid, kind.size)
 
 
-def _one(name: str, oid: int) -> tuple[Column, ...]:
-    return (column_of(name, TYPES[oid]),)
+def _scalar(
+    name: str, types: tuple[int, ...], oid: int, run: Callable[..., Awaitable[object]]
+) -> Function:
+    """Return a function with one value of the type `oid`."""
+
+    async def rows(*arguments: Any) -> Sequence[Row]:
+        value = await run(*arguments)
+        return [("" if oid == VOID else value,)]
+
+    return Function(name, types, len(types), (column_of(name, TYPES[oid]),), False, rows)
 
 
 def _driver_functions(info: ConnectionInfo) -> Iterator[Function]:
@@ -202,16 +179,12 @@ def _driver_functions(info: ConnectionInfo) -> Iterator[Function]:
         "current_role": info.user,
     }
     for name, text in values.items():
-        yield Function(name, (), 0, _one(name, TEXT), False, _constant(text))
-    name = "pg_advisory_unlock_all"
-    yield Function(name, (), 0, _one(name, VOID), False, _constant(""))
+        yield _scalar(name, (), TEXT, partial(_constant, text))
+    yield _scalar("pg_advisory_unlock_all", (), VOID, partial(_constant, ""))
 
 
-def _constant(text: str) -> Callable[[], Awaitable[Sequence[Row]]]:
-    async def run() -> Sequence[Row]:
-        return [(text,)]
-
-    return run
+async def _constant(text: str) -> str:
+    return text
 
 
 def _fields_of(task: AssignedTask) -> Mapping[str, Any]:

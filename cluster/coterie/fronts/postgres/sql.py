@@ -1,22 +1,26 @@
 """Parse the SQL statements that programs with go-session-lock send.
 
-statement  = SELECT item {, item}
-| SELECT ( [alias.]* | count(*) | column {, column} ) FROM call [[AS] alias]
-[ORDER BY column [ASC | DESC] {, …}] [LIMIT number]
-| SHOW name | SET … | RESET … | BEGIN | COMMIT | ROLLBACK | SAVEPOINT … | DISCARD …
-| DEALLOCATE … | CLOSE … | UNLISTEN … | LISTEN …
-item       = expression [[AS] label]
-expression = ( call | constant | $n | ARRAY[expression, …] | CAST(expression AS type) ) {::type}
-call       = [schema.]name ( [expression {, expression}] )
+The grammar:
+
+    statement  = SELECT item {, item}
+               | SELECT ( [alias.]* | count(*) | column {, column} ) FROM call [[AS] alias]
+                 [ORDER BY column [ASC | DESC] {, …}] [LIMIT number]
+               | SHOW name | SET … | RESET … | BEGIN | COMMIT | ROLLBACK | SAVEPOINT … | DISCARD …
+               | DEALLOCATE … | CLOSE … | UNLISTEN … | LISTEN …
+    item       = expression [[AS] label]
+    expression = ( call | constant | $n | ARRAY[expression, …] | CAST(expression AS type) ) {::type}
+    call       = [schema.]name ( [expression {, expression}] )
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from coterie.fronts.sessionlock.errors import SqlError
+
+T = TypeVar("T")
 
 SUPPORTED_HINT: Final = (
     "Coterie is not a database. It supports SELECT start_session(), SELECT bump_session($1), "
@@ -193,11 +197,7 @@ def _tokens(text: str) -> Iterator[_Token]:
         left -= 1
         found = _TOKEN.match(text, at)
         if found is None:
-            raise SqlError(
-                "42601",
-                f'syntax error at or near "{text[at : at + 20]}", character {at + 1}',
-                SUPPORTED_HINT,
-            )
+            raise _syntax_error_near(text[at : at + 20], at)
         kind, raw = str(found.lastgroup), found[0]
         if kind == "string":
             yield _Token("string", raw[1:-1].replace("''", "'"), at)
@@ -229,7 +229,7 @@ class _Parser:
         self._depth = 0
 
     def statement(self) -> Statement:
-        verb = self._word()
+        verb = self._take("word").text.lower()
         if verb == "select":
             return self._select()
         if verb == "show":
@@ -259,9 +259,8 @@ class _Parser:
 
     def _select(self) -> Select | From:
         if self._accept("*"):
-            columns = None
             self._expect_word("from")
-            return self._from(columns)
+            return self._from(None)
         first = self._at
         if self._is_name():
             self._at += 1
@@ -276,11 +275,9 @@ class _Parser:
         if named is not None:
             return self._from(named)
         self._at = first
-        items = [self._item()]
-        while self._accept(","):
-            items.append(self._item())
+        items = self._separated(self._item)
         self._finish()
-        return Select(tuple(items))
+        return Select(items)
 
     def _columns(self) -> tuple[tuple[str, str], ...] | None:
         """Parse `column, … FROM`; return None if there is something else."""
@@ -294,12 +291,8 @@ class _Parser:
                     return None
                 name = self._name()
             columns.append((name, self._label() or name))
-            if self._accept(","):
-                continue
-            if self._peek_word() != "from":
-                return None
-            self._at += 1
-            return tuple(columns)
+            if not self._accept(","):
+                return tuple(columns) if self._accept_word("from") else None
 
     def _from(self, columns: tuple[tuple[str, str], ...] | None) -> From:
         call = self._expression()
@@ -307,19 +300,13 @@ class _Parser:
             raise self._syntax_error()
         if self._peek_word() not in {"order", "limit"}:
             self._label()
-        order: list[tuple[str, bool]] = []
-        if self._peek_word() == "order":
-            self._at += 1
+        order: tuple[tuple[str, bool], ...] = ()
+        if self._accept_word("order"):
             self._expect_word("by")
-            order.append(self._order_item())
-            while self._accept(","):
-                order.append(self._order_item())
-        limit = None
-        if self._peek_word() == "limit":
-            self._at += 1
-            limit = int(self._take("number").text)
+            order = self._separated(self._order_item)
+        limit = int(self._take("number").text) if self._accept_word("limit") else None
         self._finish()
-        return From(call, columns, tuple(order), limit)
+        return From(call, columns, order, limit)
 
     def _count(self) -> str | None:
         """Parse `count(*) FROM`, and return its label; None if there is something else."""
@@ -332,13 +319,8 @@ class _Parser:
 
     def _order_item(self) -> tuple[str, bool]:
         """Parse a column of ORDER BY; return its name, and whether it is descending."""
-        name = self._name()
-        while self._accept("."):
-            name = self._name()
-        word = self._peek_word()
-        if word in {"asc", "desc"}:
-            self._at += 1
-        return name, word == "desc"
+        name = self._last_name()
+        return name, not self._accept_word("asc") and self._accept_word("desc")
 
     def _item(self) -> SelectItem:
         expression = self._expression()
@@ -348,10 +330,7 @@ class _Parser:
         return SelectItem(expression, label)
 
     def _label(self) -> str | None:
-        if self._peek_word() == "as":
-            self._at += 1
-            return self._name()
-        if self._is_name() and self._peek_word() != "from":
+        if self._accept_word("as") or (self._is_name() and self._peek_word() != "from"):
             return self._name()
         return None
 
@@ -373,22 +352,20 @@ class _Parser:
         if self._accept("-"):
             return Constant(-int(self._take("number").text))
         self._accept("+")
-        token = self._next()
+        if self._is_name():
+            return self._name_expression()
+        token = self._take("number", "string", "param")
         if token.kind == "number":
             return Constant(int(token.text))
         if token.kind == "string":
             return Constant(token.text)
-        if token.kind == "param":
-            number = int(token.text[1:])
-            if number == 0:
-                raise SqlError("42P02", "there is no parameter $0", SUPPORTED_HINT)
-            return Parameter(number)
-        self._at -= 1
-        if not self._is_name():
-            raise self._syntax_error()
-        return self._name_expression(is_quoted=token.kind == "quoted")
+        number = int(token.text[1:])
+        if number == 0:
+            raise SqlError("42P02", "there is no parameter $0", SUPPORTED_HINT)
+        return Parameter(number)
 
-    def _name_expression(self, *, is_quoted: bool) -> Expression:
+    def _name_expression(self) -> Expression:
+        is_quoted = self._peek_word() is None
         name = self._name()
         while self._accept("."):
             name, is_quoted = self._name(), True
@@ -412,25 +389,28 @@ class _Parser:
     def _list(self, end: str) -> tuple[Expression, ...]:
         if self._accept(end):
             return ()
-        items = [self._expression()]
-        while self._accept(","):
-            items.append(self._expression())
+        items = self._separated(self._expression)
         self._expect(end)
+        return items
+
+    def _separated(self, parse: Callable[[], T]) -> tuple[T, ...]:
+        """Parse one or more items with commas between them."""
+        items = [parse()]
+        while self._accept(","):
+            items.append(parse())
         return tuple(items)
 
     def _type(self) -> str:
-        words = [self._name()]
-        while self._accept("."):
-            words = [self._name()]
-        if words == ["character"] and self._peek_word() == "varying":
-            words.append(self._name())
+        name = self._last_name()
+        if name == "character" and self._accept_word("varying"):
+            name = "character varying"
         if self._accept("("):
             self._take("number")
             self._expect(")")
         if self._accept("["):
             self._expect("]")
-            return f"{' '.join(words)}[]"
-        return " ".join(words)
+            return f"{name}[]"
+        return name
 
     # Tokens.
 
@@ -445,16 +425,9 @@ class _Parser:
         token = self._peek()
         return token is not None and token.kind in {"word", "quoted"}
 
-    def _next(self) -> _Token:
+    def _take(self, *kinds: str) -> _Token:
         token = self._peek()
-        if token is None:
-            raise self._syntax_error()
-        self._at += 1
-        return token
-
-    def _take(self, kind: str) -> _Token:
-        token = self._peek()
-        if token is None or token.kind != kind:
+        if token is None or token.kind not in kinds:
             raise self._syntax_error()
         self._at += 1
         return token
@@ -470,22 +443,25 @@ class _Parser:
         if not self._accept(op):
             raise self._syntax_error()
 
-    def _word(self) -> str:
-        return self._take("word").text.lower()
+    def _accept_word(self, word: str) -> bool:
+        if self._peek_word() != word:
+            return False
+        self._at += 1
+        return True
 
     def _expect_word(self, word: str) -> None:
-        if self._peek_word() != word:
+        if not self._accept_word(word):
             raise self._syntax_error()
-        self._at += 1
 
     def _name(self) -> str:
-        token = self._next()
-        if token.kind == "quoted":
-            return token.text
-        if token.kind != "word":
-            self._at -= 1
-            raise self._syntax_error()
-        return token.text.lower()
+        return _word_of(self._take("word", "quoted"))
+
+    def _last_name(self) -> str:
+        """Parse a qualified name, such as `schema.name`, and return its last part."""
+        name = self._name()
+        while self._accept("."):
+            name = self._name()
+        return name
 
     def _finish(self) -> None:
         if self._peek() is not None:
@@ -494,16 +470,15 @@ class _Parser:
     def _syntax_error(self) -> SqlError:
         token = self._peek()
         if token is None:
-            return SqlError(
-                "42601",
-                f"syntax error at end of input, character {self._end + 1}",
-                SUPPORTED_HINT,
-            )
-        return SqlError(
-            "42601",
-            f'syntax error at or near "{token.text[:40]}", character {token.at + 1}',
-            SUPPORTED_HINT,
-        )
+            text = f"syntax error at end of input, character {self._end + 1}"
+            return SqlError("42601", text, SUPPORTED_HINT)
+        return _syntax_error_near(token.text[:40], token.at)
+
+
+def _syntax_error_near(text: str, at: int) -> SqlError:
+    return SqlError(
+        "42601", f'syntax error at or near "{text}", character {at + 1}', SUPPORTED_HINT
+    )
 
 
 def _word_of(token: _Token) -> str:

@@ -153,10 +153,10 @@ class Statements:
             counted: list[Row] = [(len(rows),)]
             return counted[: statement.limit]
         # Sorting is stable: start with the last column.
-        for name, is_last_first in reversed(statement.order):
+        for name, is_descending in reversed(statement.order):
             place = places[name]
             kind = columns[place].type
-            rows.sort(key=lambda row: _sort_key(row[place], kind), reverse=is_last_first)
+            rows.sort(key=lambda row: _sort_key(row[place], kind), reverse=is_descending)
         rows = rows[: statement.limit]
         if statement.columns is None:
             return rows

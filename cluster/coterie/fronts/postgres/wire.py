@@ -95,18 +95,15 @@ class FieldReader:
 
     def int2(self) -> int:
         """Read a signed integer of two bytes."""
-        (value,) = _INT2.unpack(self.take(2))
-        return int(value)
+        return int.from_bytes(self.take(2), signed=True)
 
     def int4(self) -> int:
         """Read a signed integer of four bytes."""
-        (value,) = _INT4.unpack(self.take(4))
-        return int(value)
+        return int.from_bytes(self.take(4), signed=True)
 
     def uint4(self) -> int:
         """Read an unsigned integer of four bytes."""
-        (value,) = _UINT4.unpack(self.take(4))
-        return int(value)
+        return int.from_bytes(self.take(4))
 
     def count(self) -> int:
         """Read the number of the following elements."""
@@ -281,9 +278,9 @@ def error(code: str, text: str, *, severity: str = "ERROR", hint: str = "") -> b
     return message(b"E", *_fields(severity, code, text, hint))
 
 
-def notice(code: str, text: str, *, severity: str = "WARNING", hint: str = "") -> bytes:
+def warning(code: str, text: str) -> bytes:
     """Return a NoticeResponse message."""
-    return message(b"N", *_fields(severity, code, text, hint))
+    return message(b"N", *_fields("WARNING", code, text, ""))
 
 
 def _fields(severity: str, code: str, text: str, hint: str) -> list[bytes]:

@@ -72,16 +72,16 @@ class SessionLock:
             raise
         return opened.token
 
-    async def bump_session(self, number: int) -> None:
+    async def bump_session(self, number: int | None) -> None:
         """Renew a session for two minutes, unless it has ended."""
         await self._execute(KeepAlive(_id_of(number)))
 
-    async def end_session(self, number: int) -> None:
+    async def end_session(self, number: int | None) -> None:
         """End a session, if it exists; other sessions can get its tasks immediately."""
         await self._execute(CloseSession(_id_of(number)), ignore=(SessionExpired, SessionNotFound))
 
     async def get_work(
-        self, number: int, tasks_per_session: int | None
+        self, number: int | None, tasks_per_session: int | None
     ) -> tuple[AssignedTask, ...]:
         """Renew a session, assign tasks up to its share, and return all of its tasks.
 
@@ -99,7 +99,7 @@ class SessionLock:
         pool = await self._read_pool()
         return 0 if pool is None else len(pool.runs)
 
-    async def tasks_of(self, number: int) -> tuple[AssignedTask, ...]:
+    async def tasks_of(self, number: int | None) -> tuple[AssignedTask, ...]:
         """Return the tasks of a session without renewing it; none if it has ended."""
         pool = await self._read_pool()
         worker = None if pool is None else pool.workers.get(_id_of(number))
@@ -110,7 +110,7 @@ class SessionLock:
     async def finish_tasks(self, ids: Iterable[str]) -> None:
         """Remove tasks from the pool, whichever session has them; ignore unknown ids."""
         without_token = ((id, None) for id in ids if is_name(id))
-        for chunk in _chunks(without_token, _size_of_id):
+        for chunk in _chunks(without_token, lambda task: len(task[0].encode())):
             await self._execute(FinishTasks(None, self._pool, chunk), ignore=(PoolNotFound,))
 
     async def add_tasks(self, tasks: Sequence[tuple[str, bytes | None]]) -> None:
@@ -128,10 +128,11 @@ class SessionLock:
                     f"the data of task {id[:40]!r} has {len(data)} bytes: use at most "
                     f"{limits.TASK_DATA_BYTES_MAX}",
                 )
-        for chunk in _chunks((NewTask(id, data) for id, data in tasks), _size_of_new):
+        new = (NewTask(id, data) for id, data in tasks)
+        for chunk in _chunks(new, lambda task: len(task.id.encode()) + len(task.data or b"")):
             await self._execute(PutTasks(self._pool, chunk))
 
-    async def _work(self, number: int, limit: int | None) -> Worked:
+    async def _work(self, number: int | None, limit: int | None) -> Worked:
         command = Work(_id_of(number), self._pool, limit)
         outcome = await self._execute(command, ignore=(PoolNotFound,))
         if isinstance(outcome, PoolNotFound):
@@ -151,20 +152,20 @@ class SessionLock:
         """Execute a command; raise SqlError if it is refused, except for these refusals."""
         with _sql_errors():
             outcome = await self._client.execute(command)
-        if isinstance(outcome, (SessionExpired, SessionNotFound)) and not isinstance(
-            outcome, ignore
-        ):
+        if isinstance(outcome, ignore):
+            return outcome
+        if isinstance(outcome, (SessionExpired, SessionNotFound)):
             raise session_not_found()
         if isinstance(outcome, QueueFull):
             text = f"too many {outcome.what}: the cluster takes {outcome.limit}"
             raise SqlError(_LIMIT_REACHED, text)
-        assert not isinstance(outcome, Refusal) or isinstance(outcome, ignore), outcome
+        assert not isinstance(outcome, Refusal), outcome
         return outcome
 
 
-def _id_of(number: int) -> str:
-    """Return the native id of a session; for an invalid number, an id that no session has."""
-    return f"{number if 0 < number <= _NUMBER_MAX else 0:x}-{_NONCE}"
+def _id_of(number: int | None) -> str:
+    """Return the native id of a session; for NULL or an invalid number, an id that no session has."""
+    return f"{number if number and 0 < number <= _NUMBER_MAX else 0:x}-{_NONCE}"
 
 
 def session_not_found() -> SqlError:
@@ -191,7 +192,7 @@ def _chunks(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[tuple[T
     chunk: list[T] = []
     size = 0
     for item in items:
-        item_size = size_of(item)
+        item_size = size_of(item) + _OVERHEAD_BYTES
         is_full = len(chunk) == limits.TASKS_PER_COMMAND_MAX or size + item_size > _COMMAND_BYTES
         if chunk and is_full:
             yield tuple(chunk)
@@ -200,11 +201,3 @@ def _chunks(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[tuple[T
         size += item_size
     if chunk:
         yield tuple(chunk)
-
-
-def _size_of_new(task: NewTask) -> int:
-    return _size_of_id((task.id, None)) + len(task.data or b"")
-
-
-def _size_of_id(task: tuple[str, int | None]) -> int:
-    return len(task[0].encode()) + _OVERHEAD_BYTES

@@ -26,7 +26,7 @@ from typing import Annotated, Any, Final, TypeAlias
 import msgspec
 
 from coterie.fronts.front import Front, FrontContext
-from coterie.fronts.gohttp.messages import GoRequest, GoResponse, json_response
+from coterie.fronts.gohttp.messages import GoRequest, GoResponse, Handler, json_response
 from coterie.fronts.gohttp.routers import ServeMux
 from coterie.fronts.gohttp.server import GoServer
 from coterie.fronts.sessionlock.errors import SqlError
@@ -41,6 +41,7 @@ _STATUSES: Final = {
     "22023": HTTPStatus.BAD_REQUEST,
     "42501": HTTPStatus.FORBIDDEN,
     "53400": HTTPStatus.SERVICE_UNAVAILABLE,
+    "54000": HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     "57P03": HTTPStatus.SERVICE_UNAVAILABLE,
     "08007": HTTPStatus.GATEWAY_TIMEOUT,
 }
@@ -48,7 +49,7 @@ _STATUSES: Final = {
 _BigInt = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
-class _None(msgspec.Struct, forbid_unknown_fields=True):
+class _NoArguments(msgspec.Struct, forbid_unknown_fields=True):
     """No arguments."""
 
 
@@ -74,7 +75,7 @@ class _NewTasks(msgspec.Struct, forbid_unknown_fields=True):
     tasks: list[_NewTask]
 
 
-async def _start_session(functions: SessionLock, _: _None) -> object:
+async def _start_session(functions: SessionLock, _: _NoArguments) -> object:
     return {"session_id": await functions.start_session()}
 
 
@@ -115,7 +116,7 @@ async def _add_tasks(functions: SessionLock, arguments: _NewTasks) -> None:
 _Function: TypeAlias = Callable[[SessionLock, Any], Awaitable[object]]
 
 _FUNCTIONS: Final[Mapping[str, tuple[type[msgspec.Struct], _Function]]] = {
-    "start_session": (_None, _start_session),
+    "start_session": (_NoArguments, _start_session),
     "bump_session": (_Session, _bump_session),
     "end_session": (_Session, _end_session),
     "get_work": (_GetWork, _get_work),
@@ -141,45 +142,31 @@ class SessionLockFront(Front):
             mux.serve,
             refusal=partial(browsers.refusal, hosts=context.hosts),
             body_bytes_max=BODY_BYTES_MAX,
-            too_large=_error(
-                HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
-                "54000",
-                f"the body is too large: use at most {BODY_BYTES_MAX} bytes",
-                closes=True,
-            ),
+            too_large=_error("54000", f"the body is too large: use at most {BODY_BYTES_MAX} bytes"),
         )
 
-    def _handler(
-        self, schema: type[msgspec.Struct], run: _Function
-    ) -> Callable[[GoRequest, Mapping[str, str]], Awaitable[GoResponse]]:
+    def _handler(self, schema: type[msgspec.Struct], run: _Function) -> Handler:
         decoder = msgspec.json.Decoder(schema)
 
         async def handle(request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
             pool = parameters.get("pool", POOL)
             if not is_name(pool):
-                return _error(
-                    HTTPStatus.BAD_REQUEST, "22023", f"{pool[:80]!r} is not a valid pool name"
-                )
+                return _error("22023", f"{pool[:80]!r} is not a valid pool name")
             try:
                 arguments = decoder.decode(request.body or b"{}")
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                return _error(HTTPStatus.BAD_REQUEST, "22023", f"body: {error}")
-            return await _run(run, SessionLock(self._context.client, pool), arguments)
+                return _error("22023", f"body: {error}")
+            try:
+                result = await run(SessionLock(self._context.client, pool), arguments)
+            except SqlError as error:
+                return _error(error.code, str(error))
+            return GoResponse(HTTPStatus.NO_CONTENT) if result is None else json_response(result)
 
         return handle
 
 
-async def _run(run: _Function, functions: SessionLock, arguments: Any) -> GoResponse:
-    try:
-        result = await run(functions, arguments)
-    except SqlError as error:
-        return _error(_STATUSES[error.code], error.code, str(error))
-    return GoResponse(HTTPStatus.NO_CONTENT) if result is None else json_response(result)
-
-
-def _error(status: HTTPStatus, code: str, text: str, *, closes: bool = False) -> GoResponse:
-    answer = json_response({"sqlstate": code, "message": text}, status)
-    return GoResponse(answer.status, answer.body, answer.headers, closes)
+def _error(code: str, text: str) -> GoResponse:
+    return json_response({"sqlstate": code, "message": text}, _STATUSES[code])
 
 
 def make(_: Config, context: FrontContext) -> SessionLockFront:

@@ -54,7 +54,8 @@ SESSION_NAME_LENGTH_MAX: Final = 1000
 
 _DUMP_CHUNK = 200
 _ID_BYTES = 8
-_OK: Final = "Ok"
+_OK: Final = json_response("Ok")
+_NOT_CLAIMED: Final = json_response({"Claimed": False, "Ticket": views.NO_TICKET})
 
 
 class _Failure(Exception):
@@ -128,19 +129,19 @@ class TicketdFront(Front):
                 ksuid=ksuids.seed_of(self._wall_ms() // 1000, self._random_bytes(_ID_BYTES)),
             )
         )
-        if not isinstance(outcome, SessionOpened):
-            raise _unexpected(outcome)
+        _check("", outcome)
+        assert isinstance(outcome, SessionOpened), outcome
         return json_response(outcome.session)
 
     async def _refresh(self, _: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session = _valid_id(parameters["id"])
         _check(session, await self._client.execute(KeepAlive(session)))
-        return json_response(_OK)
+        return _OK
 
     async def _close(self, _: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session = _valid_id(parameters["id"])
         _check(session, await self._client.execute(CloseSession(session)))
-        return json_response(_OK)
+        return _OK
 
     async def _session(self, _: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         machine = await self._client.read()
@@ -157,14 +158,15 @@ class TicketdFront(Front):
             raise _Failure("http: request body too large", 413, closes=True)
         resource = parameters["resource"]
         if not (is_name(resource) and is_name(name)):
-            raise await self._invalid_name(session, resource)
+            await self._check_exists(session)
+            raise _invalid_name()
         outcome = await self._client.execute(
             IssueTicket(_valid_id(session), resource, name, request.body, refresh=True)
         )
         if isinstance(outcome, WrongKind):
             raise _wrong_kind("cannot issue a ticket on a lock resource", resource)
         _check(session, outcome)
-        return json_response(_OK)
+        return _OK
 
     async def _revoke(self, request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session, name = _session_and_ticket(request)
@@ -180,20 +182,18 @@ class TicketdFront(Front):
         if isinstance(outcome, TicketNotFound):
             raise _no_ticket(resource, name)
         _check(session, outcome)
-        return json_response(_OK)
+        return _OK
 
     async def _claim(self, request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session, resource = _session_of(request), parameters["resource"]
         if not is_name(resource):
-            machine = await self._client.read()
-            if machine.sessions.get(session) is None:
-                raise _no_session(session)
-            return json_response({"Claimed": False, "Ticket": views.NO_TICKET})
+            await self._check_exists(session)
+            return _NOT_CLAIMED
         outcome = await self._client.execute(ClaimTicket(_valid_id(session), resource))
         if isinstance(outcome, WrongKind):
             raise _wrong_kind("cannot claim a ticket on a lock resource", resource)
         if isinstance(outcome, NoTicketFree):
-            return json_response({"Claimed": False, "Ticket": views.NO_TICKET})
+            return _NOT_CLAIMED
         _check(session, outcome)
         assert isinstance(outcome, TicketClaimed)
         # This node has already applied the command, so it knows both sessions.
@@ -205,13 +205,13 @@ class TicketdFront(Front):
         resource = parameters["resource"]
         if not (is_name(resource) and is_name(name)):
             await self._check_exists(session, resource)
-            return json_response(_OK)
+            return _OK
         outcome = await self._client.execute(ReleaseTicket(_valid_id(session), resource, name))
         if isinstance(outcome, ResourceNotFound):
             raise _no_resource(resource)
         if not isinstance(outcome, (TicketNotFound, NotHolder)):
             _check(session, outcome)
-        return json_response(_OK)
+        return _OK
 
     async def _has(self, request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session, name = _session_and_ticket(request)
@@ -226,7 +226,8 @@ class TicketdFront(Front):
     async def _lock(self, request: GoRequest, parameters: Mapping[str, str]) -> GoResponse:
         session, resource = _session_of(request), parameters["resource"]
         if not is_name(resource):
-            raise await self._invalid_name(session, resource)
+            await self._check_exists(session)
+            raise _invalid_name()
         outcome = await self._client.execute(LockResource(_valid_id(session), resource))
         if isinstance(outcome, WrongKind):
             raise _wrong_kind("cannot lock/unlock a non-lock  resource", resource)
@@ -248,23 +249,15 @@ class TicketdFront(Front):
             is_there = machine.sessions.get(session) is not None
             outcome = ResourceNotFound(resource) if is_there else SessionNotFound(session)
         if isinstance(outcome, (SessionNotFound, SessionExpired)):
-            raise _Failure(f"session not found: {session} (entity not found)", HTTPStatus.NOT_FOUND)
+            raise _not_found(f"session not found: {session}")
         if isinstance(outcome, ResourceNotFound):
-            raise _Failure(
-                f"could not find lock resource {resource} (entity not found)",
-                HTTPStatus.NOT_FOUND,
-            )
+            raise _not_found(f"could not find lock resource {resource}")
         if isinstance(outcome, WrongKind):
             raise _wrong_kind("cannot lock/unlock a non-lock  resource", resource)
         if isinstance(outcome, TicketNotFound):
-            raise _Failure(
-                f"Resource {resource} is not locked (entity not found)", HTTPStatus.NOT_FOUND
-            )
+            raise _not_found(f"Resource {resource} is not locked")
         if isinstance(outcome, NotIssuer):
-            raise _Failure(
-                f"Resource {resource} is locked  by another session (entity not found)",
-                HTTPStatus.NOT_FOUND,
-            )
+            raise _not_found(f"Resource {resource} is locked  by another session")
         _check(session, outcome)
         return json_response("ok")
 
@@ -306,23 +299,13 @@ class TicketdFront(Front):
 
     # Helpers.
 
-    async def _check_exists(self, session: str, resource: str) -> None:
-        """Raise an error if the session or the resource does not exist."""
+    async def _check_exists(self, session: str, resource: str | None = None) -> None:
+        """Raise an error if the session, or the resource if one is given, does not exist."""
         machine = await self._client.read()
         if machine.sessions.get(session) is None:
             raise _no_session(session)
-        if machine.tickets.resources.get(resource) is None:
+        if resource is not None and machine.tickets.resources.get(resource) is None:
             raise _no_resource(resource)
-
-    async def _invalid_name(self, session: str, resource: str) -> _Failure:
-        """Return the error for an invalid name, or for the session if it does not exist."""
-        machine = await self._client.read()
-        if machine.sessions.get(session) is None:
-            return _no_session(session)
-        return _Failure(
-            f"Names have 1 to {limits.NAME_BYTES_MAX} bytes of UTF-8, without control characters",
-            HTTPStatus.UNPROCESSABLE_ENTITY,
-        )
 
 
 def _with_errors(handler: Handler) -> Handler:
@@ -367,24 +350,25 @@ def _check(session: str, outcome: Outcome) -> None:
     if isinstance(outcome, (SessionNotFound, SessionExpired)):
         raise _no_session(session)
     if isinstance(outcome, QueueFull):
-        raise _unexpected(outcome)
+        text = f"too many {outcome.what}: at most {outcome.limit}"
+        raise _Failure(text, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-def _unexpected(outcome: Outcome) -> Exception:
-    if isinstance(outcome, QueueFull):
-        return _Failure(
-            f"too many {outcome.what}: at most {outcome.limit}",
-            HTTPStatus.INTERNAL_SERVER_ERROR,
-        )
-    return AssertionError(outcome)
+def _invalid_name() -> _Failure:
+    text = f"Names have 1 to {limits.NAME_BYTES_MAX} bytes of UTF-8, without control characters"
+    return _Failure(text, HTTPStatus.UNPROCESSABLE_ENTITY)
+
+
+def _not_found(text: str) -> _Failure:
+    return _Failure(f"{text} (entity not found)", HTTPStatus.NOT_FOUND)
 
 
 def _no_session(session: str) -> _Failure:
-    return _Failure(f"Session not found: {session} (entity not found)", HTTPStatus.NOT_FOUND)
+    return _not_found(f"Session not found: {session}")
 
 
 def _no_resource(resource: str) -> _Failure:
-    return _Failure(f"unknown resource: {resource} (entity not found)", HTTPStatus.NOT_FOUND)
+    return _not_found(f"unknown resource: {resource}")
 
 
 def _no_ticket(resource: str, name: str) -> _Failure:
