@@ -184,7 +184,7 @@ def test_an_interface_returns_its_value() -> None:
         ("0c 00 05 41", "exceeds input"),
         ("ff82 00", "unknown type id"),
         ("00", "unknown type id"),
-        ("ff81 00", "a type that is none"),
+        ("ff81 00", "invalid type definition"),
         ("ff81 02 01 02 ff82 00 01 04 00 00 00", "extra data"),
         ("0b 02 01 02 0b 00 01 04 00 00", "duplicate type"),
     ],

@@ -204,7 +204,7 @@ class TestDriver:
             db.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
             session = await one(db, "SELECT start_session()")
             await db.rollback()
-            assert "nothing is undone" in notices[0]
+            assert "cannot be rolled back" in notices[0]
             await db.execute("SELECT bump_session(%s)", (session,))
             await db.commit()
             with pytest.raises(psycopg.Error):

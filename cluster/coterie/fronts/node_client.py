@@ -112,7 +112,7 @@ class NodeClient:
             CoterieError: there was no leader in time.
         """
         until_s = self._clock() + self._timeout_s
-        error: CoterieError = Timeout("the cluster did not answer")
+        error: CoterieError = Timeout("the cluster did not respond")
         while (left_s := until_s - self._clock()) > 0:
             loop = asyncio.get_running_loop()
             future: asyncio.Future[Reply] = loop.create_future()

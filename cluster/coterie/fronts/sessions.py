@@ -51,7 +51,7 @@ class SessionKeeper:
         """Open a session, renew it until it is closed, and return its id.
 
         Args:
-            name: shown to those who look for the holder of something.
+            name: shown in lists of holders.
             on_lost: called once if the session ends without `close`.
 
         Raises:

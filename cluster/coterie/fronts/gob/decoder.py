@@ -192,7 +192,7 @@ class Decoder:
             or self._definition_bytes > DEFINITION_BYTES_MAX
             or len(wire) != 1
         ):
-            raise GobError("gob: bad data: a type that is none, or too many of them")
+            raise GobError("gob: bad data: invalid type definition, or too many definitions")
         ((what, body),) = wire.items()
         name = body.get("CommonType", {}).get("Name", "")
         self._types[type_id] = _defined(what, name, body)
@@ -207,7 +207,7 @@ class Decoder:
         if basic is not None:
             return basic()
         if depth >= DEPTH_MAX:
-            raise GobError("gob: values too deep in one another")
+            raise GobError("gob: nesting too deep")
         defined = self._types.get(type_id) or _WIRE.get(type_id)
         if isinstance(defined, StructType):
             return self._struct(defined, depth + 1)
@@ -245,7 +245,7 @@ class Decoder:
         for _ in range(self._count()):
             key = self._value(defined.key, depth)
             if isinstance(key, dict | list):
-                raise GobError("gob: keys of a map that are made of several values")
+                raise GobError("gob: composite map keys are not supported")
             found[key] = self._value(defined.elem, depth)
         return found
 

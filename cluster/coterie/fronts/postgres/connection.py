@@ -195,7 +195,7 @@ class PostgresConnection:
         """Handle the start-up; return False if the connection must be closed."""
         while (message := await self._receive()) is not None:
             if len(message.body) < 4:
-                raise Malformed("a start-up message without a protocol")
+                raise Malformed("invalid start-up message: the protocol version is missing")
             code = wire.FieldReader(message.body).int4()
             if code == wire.SSL_REQUEST and self._hooks.tls is not None:
                 await self._start_tls(self._hooks.tls)
@@ -488,7 +488,7 @@ class PostgresConnection:
             return
         if verb == "ROLLBACK" and self._has_effects:
             self._send(
-                wire.warning("01000", "nothing is undone: function calls cannot be rolled back")
+                wire.warning("01000", "function calls cannot be rolled back; their effects remain")
             )
             self._has_effects = False
         self._status = OPEN if to_savepoint else IDLE

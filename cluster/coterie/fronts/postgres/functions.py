@@ -122,7 +122,10 @@ class Functions:
         named = [str(id) for id in ids or () if id is not None]
         texts: Sequence[Any] = [None] * len(named) if data is None else data
         if len(texts) != len(named):
-            raise SqlError("22023", f"{len(named)} ids and {len(texts)} data: give one for each")
+            raise SqlError(
+                "22023",
+                f"got {len(named)} ids and {len(texts)} data values; expected the same number",
+            )
         await self._session_lock.add_tasks(
             [
                 (id, None if text is None else str(text).encode(errors="replace"))
@@ -198,7 +201,7 @@ def _fields_of(task: AssignedTask) -> Mapping[str, Any]:
         raise SqlError(
             "22023",
             f"the data of task {task.id[:80]!r} is not a JSON object, so it has no columns",
-            "Put tasks whose data is an object, or set front_postgres_columns to: id bigint, data text",
+            "Use JSON objects as task data, or set front_postgres_columns to: id bigint, data text",
         )
     return fields
 

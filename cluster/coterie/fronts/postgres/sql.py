@@ -191,7 +191,7 @@ def _tokens(text: str) -> Iterator[_Token]:
         if left == 0:
             raise SqlError(
                 "54001",
-                f"the statement is too complex: use at most {TOKENS_MAX} words, values and signs",
+                f"the statement is too complex; use at most {TOKENS_MAX} tokens",
                 "Pass arrays as parameters.",
             )
         left -= 1

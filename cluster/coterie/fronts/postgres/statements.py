@@ -64,9 +64,7 @@ class Statements:
             columns = (column_of(_SHOWN_AS.get(statement.name, statement.name), TYPES[TEXT]),)
         count = max(types, default=0)
         if count > PARAMETERS_MAX:
-            raise SqlError(
-                "54000", f"${count} is too many parameters: use at most {PARAMETERS_MAX}"
-            )
+            raise SqlError("54000", f"too many parameters: {count}; use at most {PARAMETERS_MAX}")
         return Prepared(
             statement, tuple(types.get(number) or TEXT for number in range(1, count + 1)), columns
         )
@@ -80,7 +78,7 @@ class Statements:
                 raise SqlError(
                     "42703",
                     f'column "{name}" does not exist',
-                    f"{call.name} returns {', '.join(by_name)}; front_postgres_columns sets that.",
+                    f"{call.name} returns {', '.join(by_name)}; see the setting front_postgres_columns.",
                 )
         if statement.counted_as is not None:
             return (column_of(statement.counted_as, TYPES[INT8]),)
@@ -95,12 +93,12 @@ class Statements:
             if function.returns_rows:
                 raise SqlError(
                     "0A000",
-                    f"{expression.name} returns rows of several columns",
-                    f"Use it in a FROM: SELECT * … {expression.name}(…).",
+                    f"{expression.name} returns a table, not a single value",
+                    f"Use SELECT * FROM {expression.name}(…).",  # noqa: S608 - only a hint
                 )
             return function.columns[0]._replace(name=item.label)
         if isinstance(expression, ArrayLiteral):
-            raise SqlError("0A000", "an array cannot be selected here", SUPPORTED_HINT)
+            raise SqlError("0A000", "selecting an array is not supported", SUPPORTED_HINT)
         oid = TEXT
         if isinstance(expression, Parameter):
             oid = types.get(expression.number) or TEXT

@@ -203,7 +203,7 @@ def _array_from_binary(raw: bytes) -> list[Any]:
 
 
 def _too_many_items() -> SqlError:
-    return SqlError("54000", f"an array has at most {ITEMS_MAX} items here")
+    return SqlError("54000", f"the array is too large; use at most {ITEMS_MAX} items")
 
 
 def _utf8(raw: bytes) -> str:

@@ -195,7 +195,7 @@ def read_named(body: bytes) -> tuple[str, str]:
     kind, name = reader.take(1).decode("latin-1"), reader.text()
     reader.end()
     if kind not in {"S", "P"}:
-        raise Malformed(f"neither a statement nor a portal: {kind!r}")
+        raise Malformed(f"invalid object type {kind!r}; expected S (statement) or P (portal)")
     return kind, name
 
 

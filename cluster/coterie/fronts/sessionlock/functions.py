@@ -157,7 +157,7 @@ class SessionLock:
         if isinstance(outcome, (SessionExpired, SessionNotFound)):
             raise session_not_found()
         if isinstance(outcome, QueueFull):
-            text = f"too many {outcome.what}: the cluster takes {outcome.limit}"
+            text = f"too many {outcome.what}; the limit is {outcome.limit}"
             raise SqlError(_LIMIT_REACHED, text)
         assert not isinstance(outcome, Refusal), outcome
         return outcome
@@ -182,9 +182,9 @@ def _sql_errors() -> Iterator[None]:
         raise SqlError("42501", error.detail) from error
     except CoterieError as error:
         if error.definite:
-            text = f"the cluster cannot answer now: {error.detail}"
+            text = f"the cluster is unavailable: {error.detail}"
             raise SqlError("57P03", text) from error
-        raise SqlError("08007", f"it may have happened: {error.detail}") from error
+        raise SqlError("08007", f"the call may have taken effect: {error.detail}") from error
 
 
 def _chunks(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[tuple[T, ...]]:
