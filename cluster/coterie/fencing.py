@@ -77,7 +77,7 @@ class Fence:
     """
 
     def __init__(self, *, resources_max: int = 100_000) -> None:
-        self._most = resources_max
+        self._resources_max = resources_max
         self._newest: dict[str, int] = {}
         self._lock = threading.Lock()
 
@@ -102,8 +102,8 @@ class Fence:
         _checked(token)
         with self._lock:
             newest = self._newest.get(resource, 0)
-            if newest == 0 and len(self._newest) >= self._most:
-                raise Overloaded(f"the limit of {self._most} resources is reached")
+            if newest == 0 and len(self._newest) >= self._resources_max:
+                raise Overloaded(f"the limit of {self._resources_max} resources is reached")
             if token < newest:
                 raise TokenStale(resource, token, newest)
             self._newest[resource] = token
@@ -133,7 +133,7 @@ class _Refusal(msgspec.Struct, frozen=True):
     body: bytes
 
 
-def _verdict(
+def _check_request(
     fence: Fence,
     method: str,
     locks: Sequence[str],
@@ -223,7 +223,7 @@ class FencingMiddleware:
         """Pass a request to the app, or reject it."""
         if scope["type"] == "http":
             headers: Iterable[tuple[bytes, bytes]] = scope["headers"]
-            refusal = _verdict(
+            refusal = _check_request(
                 self._fence,
                 scope["method"],
                 _asgi_headers(headers, LOCK_HEADER),
@@ -260,14 +260,14 @@ def aiohttp_middleware(
         >>> from aiohttp import web
         >>> app = web.Application(middlewares=[fencing.aiohttp_middleware(fencing.Fence())])
     """
-    from aiohttp import web  # noqa: PLC0415 - only who serves by aiohttp needs it
+    from aiohttp import web  # noqa: PLC0415 - only aiohttp servers need it
 
     @web.middleware
     async def middleware(
         request: web.Request,
         handler: Callable[[web.Request], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
-        refusal = _verdict(
+        refusal = _check_request(
             fence,
             request.method,
             request.headers.getall(LOCK_HEADER, []),

@@ -35,8 +35,8 @@ class ClientLink:
     def __init__(self, now_ms: Callable[[], int], url: str):
         self._now_ms = now_ms
         self._url = url
-        self._stands_at_ms: int | None = None
-        self._under_way: dict[asyncio.Task[Any], asyncio.AbstractEventLoop] = {}
+        self._paused_at_ms: int | None = None
+        self._in_progress: dict[asyncio.Task[Any], asyncio.AbstractEventLoop] = {}
         self._broken: set[asyncio.Task[Any]] = set()
         self._sessions: weakref.WeakSet[Session] = weakref.WeakSet()
         self._lock = threading.Lock()
@@ -46,20 +46,20 @@ class ClientLink:
 
     def clock(self) -> int:
         """Return the time of the client in ms."""
-        return self._now_ms() if self._stands_at_ms is None else self._stands_at_ms
+        return self._now_ms() if self._paused_at_ms is None else self._paused_at_ms
 
     @property
     def is_paused(self) -> bool:
         """Whether the client's clock is stopped."""
-        return self._stands_at_ms is not None
+        return self._paused_at_ms is not None
 
     def pause(self) -> None:
         """Stop the client's clock."""
-        self._stands_at_ms = self.clock()
+        self._paused_at_ms = self.clock()
 
     def resume(self) -> None:
         """Let the client's clock follow cluster time again."""
-        self._stands_at_ms = None
+        self._paused_at_ms = None
 
     # The sessions of a client.
 
@@ -80,8 +80,8 @@ class ClientLink:
         """Drop all responses from now on, including those to requests in progress."""
         with self._lock:
             self.is_cut = True
-            in_progress = list(self._under_way.items())
-            self._broken.update(self._under_way)
+            in_progress = list(self._in_progress.items())
+            self._broken.update(self._in_progress)
         for task, loop in in_progress:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(task.cancel)
@@ -90,26 +90,26 @@ class ClientLink:
         """Let responses reach the client again."""
         self.is_cut = False
 
-    async def through(self, calling: Coroutine[Any, Any, T]) -> T:
+    async def through(self, request: Coroutine[Any, Any, T]) -> T:
         """Run a request, unless or until the connection is cut."""
         loop, caller = asyncio.get_running_loop(), asyncio.current_task()
         before = 0 if caller is None else caller.cancelling()
         with self._lock:
             if self.is_cut:
-                calling.close()
-                raise self._in_vain()
-            task = loop.create_task(calling)
-            self._under_way[task] = loop
+                request.close()
+                raise self._timeout()
+            task = loop.create_task(request)
+            self._in_progress[task] = loop
         try:
             return await task
         except asyncio.CancelledError:
             is_callers = caller is not None and caller.cancelling() > before
             if is_callers or task not in self._broken:
                 raise
-            raise self._in_vain() from None
+            raise self._timeout() from None
         finally:
             with self._lock:
-                self._under_way.pop(task, None)
+                self._in_progress.pop(task, None)
                 self._broken.discard(task)
 
     async def healed(self) -> None:
@@ -117,24 +117,24 @@ class ClientLink:
         while self.is_cut:  # noqa: ASYNC110 - cut and healed in other threads
             await asyncio.sleep(HEALED_EVERY_S)
 
-    def _in_vain(self) -> Timeout:
+    def _timeout(self) -> Timeout:
         return Timeout(f"{self._url}: no response; the test has cut the connection of this client")
 
 
 class VirtualClient(Client):
     """A `Client` with the simulated time of a test. Created by `VirtualCluster.client`."""
 
-    def __init__(self, way: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
+    def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
         super().__init__(
-            url, policy=ONCE if policy is None else policy, timeout_ms=timeout_ms, clock=way.clock
+            url, policy=ONCE if policy is None else policy, timeout_ms=timeout_ms, clock=link.clock
         )
-        self.way = way
+        self.link = link
 
     def _close_at_end(self, session: Closeable) -> None:
         """Close this session when the client is closed."""
         super()._close_at_end(session)
         assert isinstance(session, Session)
-        self.way.add(session)
+        self.link.add(session)
 
     def _subscribe(self, id: str, session: Subscriber) -> None:
         """Ignore pushes: the test decides when a client notices a change."""
@@ -143,9 +143,7 @@ class VirtualClient(Client):
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> Response:
         """Send a request."""
-        return await self.way.through(
-            super().call(request, timeout_ms=timeout_ms, policy=policy),
-        )
+        return await self.link.through(super().call(request, timeout_ms=timeout_ms, policy=policy))
 
     async def watch(
         self,
@@ -157,9 +155,9 @@ class VirtualClient(Client):
         """Return new events; they are delayed while the connection is cut."""
         watching = super().watch(*paths, session=session, after=after, silent_ms=silent_ms)
         try:
-            async for happening in watching:
-                await self.way.healed()
-                yield happening
+            async for item in watching:
+                await self.link.healed()
+                yield item
         finally:
             await watching.aclose()
 
@@ -167,7 +165,7 @@ class VirtualClient(Client):
 class VirtualSyncClient(SyncClient):
     """A `SyncClient` with the simulated time of a test. Created by `VirtualCluster.sync_client`."""
 
-    def __init__(self, way: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
+    def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
         # Replaces the asyncio client that a SyncClient creates.
-        self._wrap(VirtualClient(way, url, policy=policy, timeout_ms=timeout_ms))
-        self.way = way
+        self._wrap(VirtualClient(link, url, policy=policy, timeout_ms=timeout_ms))
+        self.link = link

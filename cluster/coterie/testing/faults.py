@@ -11,19 +11,19 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
+from typing import ParamSpec, TypeVar
 
-import msgspec
-
-from coterie.api.base import Command
 from coterie.api.problems import KINDS
 from coterie.gateway.passes import Passes
 from coterie.gateway.replies.base import Problem, Response
-from coterie.gateway.requests import ParsedRequest
-from coterie.gateway.routes import Read, ReadContext, Route, View, Write
+from coterie.gateway.routes import Read, Route, Write
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class _Planted:
+class _Fault:
     """`code` is the problem to respond with; None: the response is lost after the command was
     applied.
     """
@@ -37,7 +37,7 @@ class Faults:
     """The simulated failures, in order. Used in the node's thread."""
 
     def __init__(self) -> None:
-        self._planted: list[_Planted] = []
+        self._faults: list[_Fault] = []
         # All calls that can fail, by method and path; the value is True for commands.
         self._calls: dict[str, bool] = {}
 
@@ -49,7 +49,7 @@ class Faults:
         """
         if code not in KINDS:
             raise ValueError(f'unknown problem code "{code}"; use one of {", ".join(KINDS)}')
-        self._plant(code, on, times, self._calls)
+        self._add(code, on, times, self._calls)
 
     def lose(self, *, on: str, times: int) -> None:
         """Execute commands, and respond that the outcome is unknown.
@@ -57,78 +57,61 @@ class Faults:
         Raises:
             ValueError: there is no such command.
         """
-        self._plant(
-            None, on, times, [call for call, is_command in self._calls.items() if is_command]
-        )
+        self._add(None, on, times, [call for call, is_command in self._calls.items() if is_command])
 
-    def _plant(self, code: str | None, on: str, times: int, calls: Collection[str]) -> None:
+    def _add(self, code: str | None, on: str, times: int, calls: Collection[str]) -> None:
         if times < 1:
             raise ValueError(f"times: {times} is not a number of requests; use 1 or more")
         if not any(on in call for call in calls):
             near = ", ".join(difflib.get_close_matches(on, calls, n=3, cutoff=0))
             raise ValueError(f'on: no call contains "{on}"; similar calls are {near}')
-        self._planted.append(_Planted(code, on, times))
+        self._faults.append(_Fault(code, on, times))
 
     def clear(self) -> None:
         """Remove the remaining failures."""
-        self._planted.clear()
+        self._faults.clear()
 
     def around(self, routes: Iterable[Route]) -> list[Route]:
         """Return the routes with the simulated failures."""
         return [self._around(route) for route in routes]
 
     def _around(self, route: Route) -> Route:
-        if isinstance(route, Write | Read):
-            self._calls[f"{route.method} {route.path}"] = isinstance(route, Write)
+        call = f"{route.method} {route.path}"
         if isinstance(route, Write):
-            return replace(
-                route,
-                command=self._command(route, route.command),
-                issue=self._issue(route, route.issue),
-            )
+            self._calls[call] = True
+            command, issue = self._failing(call, route.command), self._losing(call, route.issue)
+            return replace(route, command=command, issue=issue)
         if isinstance(route, Read):
-            return replace(route, view=self._view(route, route.view))
+            self._calls[call] = False
+            return replace(route, view=self._failing(call, route.view))
         return route
 
-    def _command(
-        self, route: Route, inner: Callable[[ParsedRequest], Command]
-    ) -> Callable[[ParsedRequest], Command]:
-        def command(ask: ParsedRequest) -> Command:
-            self._meet_failure(route)
-            return inner(ask)
+    def _failing(self, call: str, inner: Callable[P, T]) -> Callable[P, T]:
+        def outer(*args: P.args, **kwargs: P.kwargs) -> T:
+            fault = self._take(call, is_loss=False)
+            if fault is not None and fault.code is not None:
+                raise Problem(fault.code, "the test simulated this failure")
+            return inner(*args, **kwargs)
 
-        return command
+        return outer
 
-    def _view(self, route: Route, inner: View) -> View:
-        def view(look: ReadContext, ask: ParsedRequest) -> msgspec.Struct:
-            self._meet_failure(route)
-            return inner(look, ask)
-
-        return view
-
-    def _issue(
-        self, route: Route, inner: Callable[[Response, Passes], Response] | None
+    def _losing(
+        self, call: str, inner: Callable[[Response, Passes], Response] | None
     ) -> Callable[[Response, Passes], Response]:
-        def issue(answer: Response, passes: Passes) -> Response:
-            if self._met(route, is_loss=True) is not None:
+        def issue(response: Response, passes: Passes) -> Response:
+            if self._take(call, is_loss=True) is not None:
                 detail = "the test lost this response; the request may have been executed"
                 raise Problem("timeout", detail)
-            return answer if inner is None else inner(answer, passes)
+            return response if inner is None else inner(response, passes)
 
         return issue
 
-    def _meet_failure(self, route: Route) -> None:
-        planted = self._met(route, is_loss=False)
-        if planted is not None and planted.code is not None:
-            raise Problem(planted.code, "the test simulated this failure")
-
-    def _met(self, route: Route, *, is_loss: bool) -> _Planted | None:
+    def _take(self, call: str, *, is_loss: bool) -> _Fault | None:
         """Return and use up the first failure for this request."""
-        name = f"{route.method} {route.path}"
-        for planted in self._planted:
-            if (planted.code is None) is is_loss and planted.on in name:
-                planted.times -= 1
-                if planted.times <= 0:
-                    self._planted.remove(planted)
-                return planted
+        for fault in self._faults:
+            if (fault.code is None) is is_loss and fault.on in call:
+                fault.times -= 1
+                if fault.times <= 0:
+                    self._faults.remove(fault)
+                return fault
         return None

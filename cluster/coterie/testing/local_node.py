@@ -32,7 +32,7 @@ def _ignore(reply: RequestAnswered | RequestFailed) -> None:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingRequest:
     on_reply: OnReply
     is_parked: bool = False
 
@@ -72,7 +72,7 @@ class LocalNode:
         self._slots_asked = 0
         self._index = 0
         self._next_seq = 1
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingRequest] = {}
         self._fresh: list[LogRequest] = []
         self._listeners: dict[Callable[[], None], None] = {}
 
@@ -104,7 +104,7 @@ class LocalNode:
         seq = self._number()
         self.taken.append(command)
         copy = commands.decode(commands.encode(command))
-        self._waiting[seq] = _Waiting(on_reply)
+        self._waiting[seq] = _PendingRequest(on_reply)
         self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index))
         if len(self._fresh) == 1:
             asyncio.get_running_loop().call_soon(self._seal)
@@ -267,7 +267,7 @@ class LocalNode:
     def _apply(self, requests: tuple[LogRequest, ...]) -> dict[int, Outcome]:
         """Apply one entry, respond to waiting requests, and return the outcomes of the others."""
         self._index += 1
-        unheard: dict[int, Outcome] = {}
+        unclaimed: dict[int, Outcome] = {}
         # If a parked request were acknowledged, it would leave its queue.
         ack = min((*self._waiting, *(request.seq for request in requests)), default=self._next_seq)
         heard = self._index - 1
@@ -278,7 +278,7 @@ class LocalNode:
             seq = answer.request.seq
             waiting = self._waiting.get(seq)
             if waiting is None:
-                unheard[seq] = answer.outcome
+                unclaimed[seq] = answer.outcome
             elif isinstance(answer.outcome, Queued):
                 waiting.is_parked = True
             else:
@@ -287,7 +287,7 @@ class LocalNode:
         for listener in list(self._listeners):
             listener()
         self._answer_schedules()
-        return unheard
+        return unclaimed
 
     def _answer_schedules(self) -> None:
         """Compute the next slots of scheduled tasks, as a leader does."""

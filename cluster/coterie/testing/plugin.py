@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -85,7 +84,7 @@ def coterie() -> Iterator[VirtualCluster]:
     `cut`, `pause`, `fail_next` and `lose_next` simulate failures. Works in functions and
     coroutines.
     """
-    _see_platform("coterie")
+    _check_platform("coterie")
     from coterie.testing.virtual import VirtualCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
     with VirtualCluster() as cluster:
@@ -111,10 +110,7 @@ def coterie_cluster(
 
     Settings: `coterie_nodes`, `coterie_log_level`, `coterie_access`, `coterie_cluster_scope`.
     """
-    _see_platform("coterie_cluster")
-    settings = _settings(request.config, None)
-    folder = tmp_path_factory.mktemp("coterie")
-    with _processes("coterie_cluster", folder, *settings) as cluster:
+    with _processes("coterie_cluster", tmp_path_factory, request.config, None) as cluster:
         request.config.stash[_SHARED] = cluster
         yield cluster
         del request.config.stash[_SHARED]
@@ -128,10 +124,9 @@ def coterie_fresh_cluster(
 
     Marks: `coterie_nodes(5)`, `coterie_log_level("debug")`, `coterie_access(True)`.
     """
-    _see_platform("coterie_fresh_cluster")
-    settings = _settings(request.config, request.node)
-    folder = tmp_path_factory.mktemp("coterie")
-    with _processes("coterie_fresh_cluster", folder, *settings) as cluster:
+    with _processes(
+        "coterie_fresh_cluster", tmp_path_factory, request.config, request.node
+    ) as cluster:
         _of_test(request.node)[cluster] = 0
         yield cluster
 
@@ -144,11 +139,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for mark in MARKS:
         uses_fresh = "coterie_fresh_cluster" in getattr(item, "fixturenames", ())
         if item.get_closest_marker(mark) is not None and not uses_fresh:
-            message = (
+            raise pytest.UsageError(
                 f"{mark} only applies to coterie_fresh_cluster; coterie_cluster is shared: set "
-                f"{mark} in "
+                f"{mark} in the settings of pytest"
             )
-            raise pytest.UsageError(message + "the settings of pytest")
     shared = item.config.stash.get(_SHARED, None)
     if shared is not None:
         _of_test(item)[shared] = shared.lines_heard
@@ -187,26 +181,27 @@ def _of_test(item: pytest.Item) -> dict[ProcessCluster, int]:
 
 
 def _processes(
-    fixture: str, folder: Path, nodes: int, log_level: str, access: bool
+    fixture: str, folders: pytest.TempPathFactory, config: pytest.Config, item: pytest.Item | None
 ) -> ProcessCluster:
+    """Start a cluster with the marks of this test, or else with the settings."""
+    _check_platform(fixture)
     from coterie.testing.processes import CannotStart, ProcessCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
-    try:
-        return ProcessCluster(folder, nodes=nodes, log_level=log_level, access=access)
-    except CannotStart as error:
-        pytest.fail(f"{fixture}: {error}", pytrace=False)
-
-
-def _settings(config: pytest.Config, item: pytest.Item | None) -> tuple[int, str, bool]:
-    """Return the number of nodes, their log level, and whether access control is on, from a mark or the settings."""
     found: dict[str, object] = {}
     for name in MARKS:
         mark = None if item is None else item.get_closest_marker(name)
         if mark is not None and len(mark.args) != 1:
             pytest.fail(f"{name} takes one argument", pytrace=False)
         found[name] = config.getini(name) if mark is None else mark.args[0]
-    nodes = _nodes(found["coterie_nodes"], pytest.fail.Exception)
-    return nodes, str(found["coterie_log_level"]), bool(found["coterie_access"])
+    try:
+        return ProcessCluster(
+            folders.mktemp("coterie"),
+            nodes=_nodes(found["coterie_nodes"], pytest.fail.Exception),
+            log_level=str(found["coterie_log_level"]),
+            access=bool(found["coterie_access"]),
+        )
+    except CannotStart as error:
+        pytest.fail(f"{fixture}: {error}", pytrace=False)
 
 
 def _nodes(text: object, error: type[BaseException]) -> int:
@@ -216,7 +211,7 @@ def _nodes(text: object, error: type[BaseException]) -> int:
     return int(str(text))
 
 
-def _see_platform(fixture: str) -> None:
+def _check_platform(fixture: str) -> None:
     if sys.platform == "win32":
         pytest.fail(
             f"{fixture}: Coterie runs on Linux and macOS, not on Windows; run these tests "

@@ -44,9 +44,9 @@ LEADER = "leader"
 
 READY_WITHIN = "60s"
 STARTS_MAX = 3
-TAKEN = os.strerror(errno.EADDRINUSE).lower()
+PORT_IN_USE = os.strerror(errno.EADDRINUSE).lower()
 LINES_KEPT = 10_000
-LOOK_EVERY_S = 0.05
+POLL_EVERY_S = 0.05
 
 CannotStart: TypeAlias = local.CannotStart
 
@@ -82,9 +82,9 @@ class ProcessCluster(Closing):
         self._log_level = log_level
         self._access = access
         self._portal = Portal()
-        self._claims = contextlib.ExitStack()
+        self._reserved_ports = contextlib.ExitStack()
         self._lines: deque[tuple[int, str, str]] = deque(maxlen=LINES_KEPT)
-        self._lines_heard = 0
+        self._line_count = 0
         self._lock = threading.Lock()
         self._paused: set[str] = set()
         self._sync_clients: list[SyncClient] = []
@@ -92,7 +92,7 @@ class ProcessCluster(Closing):
             self._local = self._portal.run(self._started(nodes))
         except BaseException:
             self._portal.close()
-            self._claims.close()
+            self._reserved_ports.close()
             raise
 
     def close(self) -> None:
@@ -114,7 +114,7 @@ class ProcessCluster(Closing):
                 self._portal.run(self._local.kill())
             finally:
                 self._portal.close()
-                self._claims.close()
+                self._reserved_ports.close()
 
     # Clients.
 
@@ -234,7 +234,7 @@ class ProcessCluster(Closing):
             >>> coterie_cluster.leader() in coterie_cluster.nodes
             True
         """
-        return self._run(self._led(ms_of(within, "within")))
+        return self._run(self._agreed_leader(ms_of(within, "within")))
 
     def wait_ready(self, *, within: Length = READY_WITHIN) -> None:
         """Wait until all running nodes are ready and agree on a leader; paused nodes are ignored.
@@ -267,7 +267,7 @@ class ProcessCluster(Closing):
     @property
     def lines_heard(self) -> int:
         """Number of log lines that the nodes have written."""
-        return self._lines_heard
+        return self._line_count
 
     # Actions.
 
@@ -279,7 +279,7 @@ class ProcessCluster(Closing):
             >>> coterie_cluster.leader() == killed
             False
         """
-        return self._run(self._killed(self._named(node)))
+        return self._run(self._end(self._named(node), signal.SIGKILL))
 
     def stop(self, node: str = LEADER) -> str:
         """Stop a node by SIGTERM, which transfers its leadership, and wait until it has ended;
@@ -289,7 +289,7 @@ class ProcessCluster(Closing):
             >>> stopped = coterie_cluster.stop("n2")
             >>> coterie_cluster.restart(stopped)
         """
-        return self._run(self._stopped(self._named(node)))
+        return self._run(self._end(self._named(node), signal.SIGTERM))
 
     def restart(self, *nodes: str, within: Length = READY_WITHIN) -> None:
         """Start the given nodes, or all stopped ones, and wait until they are ready.
@@ -305,7 +305,8 @@ class ProcessCluster(Closing):
         for name in nodes:
             if name not in down:
                 raise ValueError(f'node "{name}" is not stopped; stopped nodes: {down}')
-        self._run(self._start(*(nodes or down)))
+        if names := nodes or down:
+            self._run(_start_quietly(self._local, *names))
         self.wait_ready(within=within)
 
     def pause(self, node: str = LEADER) -> str:
@@ -350,11 +351,11 @@ class ProcessCluster(Closing):
 
     # In the event loop thread.
 
-    def _run(self, doing: Coroutine[Any, Any, T]) -> T:
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._portal.is_closed:
-            doing.close()
+            coroutine.close()
             raise RuntimeError("this cluster is closed")
-        return self._portal.run(doing)
+        return self._portal.run(coroutine)
 
     def _named(self, node: str) -> str:
         if node == LEADER:
@@ -365,11 +366,11 @@ class ProcessCluster(Closing):
 
     async def _started(self, nodes: int) -> local.LocalCluster:
         for attempt in range(1, STARTS_MAX + 1):
-            members = self._planned(nodes)
+            members = self._new_members(nodes)
             cluster = local.LocalCluster(
                 self._folder / f"cluster-{attempt}",
                 members,
-                on_line=self._heard,
+                on_line=self._on_line,
                 access=self._access,
             )
             try:
@@ -378,12 +379,12 @@ class ProcessCluster(Closing):
                 await cluster.until_ready(within_s=ms_of(READY_WITHIN) / 1_000)
             except (CannotStart, TimeoutError) as error:
                 await cluster.kill()
-                self._claims.close()
-                said = "\n".join(self.log()[-20:])
+                self._reserved_ports.close()
+                last_lines = "\n".join(self.log()[-20:])
                 # Another process may have taken a port in the meantime. A retry does not help with
                 # other errors.
-                if attempt == STARTS_MAX or TAKEN not in f"{error}\n{said}".lower():
-                    message = f"the cluster did not start: {error or 'timeout'}\n{said}"
+                if attempt == STARTS_MAX or PORT_IN_USE not in f"{error}\n{last_lines}".lower():
+                    message = f"the cluster did not start: {error or 'timeout'}\n{last_lines}"
                     raise CannotStart(message) from error
             except BaseException:
                 await cluster.kill()
@@ -392,24 +393,14 @@ class ProcessCluster(Closing):
                 return cluster
         raise AssertionError("unreachable")
 
-    async def _start(self, *names: str) -> None:
-        if names:
-            await _start_quietly(self._local, *names)
-
-    async def _killed(self, name: str) -> str:
-        self._local.signal(name, signal.SIGKILL)
-        self._paused.discard(name)
-        await self._local.ended(name)
-        return name
-
-    async def _stopped(self, name: str) -> str:
-        self._local.signal(name, signal.SIGTERM)
+    async def _end(self, name: str, number: int) -> str:
+        self._local.signal(name, number)
         if name in self._paused:
             self.resume(name)
         await self._local.ended(name)
         return name
 
-    async def _led(self, within_ms: int) -> str:
+    async def _agreed_leader(self, within_ms: int) -> str:
         found: list[ClusterState | None] = []
         try:
             async with asyncio.timeout(within_ms / 1_000):
@@ -421,7 +412,7 @@ class ProcessCluster(Closing):
                     # The other nodes may still report a leader that has just stopped.
                     if leader is not None and leader in names:
                         return leader
-                    await asyncio.sleep(LOOK_EVERY_S)
+                    await asyncio.sleep(POLL_EVERY_S)
         except TimeoutError:
             seen = [state and (state.node, state.leader, state.ready) for state in found]
             message = (
@@ -430,30 +421,30 @@ class ProcessCluster(Closing):
             )
             raise TimeoutError(message) from None
 
-    def _heard(self, name: str, line: str) -> None:
+    def _on_line(self, name: str, line: str) -> None:
         with self._lock:
-            self._lines.append((self._lines_heard, name, line))
-            self._lines_heard += 1
+            self._lines.append((self._line_count, name, line))
+            self._line_count += 1
 
-    def _planned(self, nodes: int) -> tuple[local.LocalMember, ...]:
+    def _new_members(self, nodes: int) -> tuple[local.LocalMember, ...]:
         if sys.platform != "linux":
             return local.members_on_free_ports(nodes)
         return tuple(
-            local.LocalMember(f"n{number + 1}", self._claimed(), self._claimed())
+            local.LocalMember(f"n{number + 1}", self._reserve_port(), self._reserve_port())
             for number in range(nodes)
         )
 
-    def _claimed(self) -> Address:
+    def _reserve_port(self) -> Address:
         """Reserve a port, also for the time in which its node is stopped.
 
         The socket is bound, but does not listen. No other process gets the port, and the kernel
         does not use it for outgoing connections. The node can bind it too, because both sockets
         allow this.
         """
-        claim = self._claims.enter_context(socket.socket())
-        claim.bind((local.HOST, 0))
-        claim.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        return Address(*claim.getsockname())
+        reserved = self._reserved_ports.enter_context(socket.socket())
+        reserved.bind((local.HOST, 0))
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return Address(*reserved.getsockname())
 
 
 async def _start_quietly(cluster: local.LocalCluster, *names: str) -> None:
@@ -467,7 +458,7 @@ async def _start_quietly(cluster: local.LocalCluster, *names: str) -> None:
 
 def readable(lines: list[str]) -> str:
     """Convert lines of `log` to readable text."""
-    from coterie.cli.dev import readable  # noqa: PLC0415 - of no use before something fails
+    from coterie.cli.dev import readable  # noqa: PLC0415 - only needed after a failure
 
     return "\n".join(
         f"{name} | {readable(line)}" for name, _, line in (each.partition(" | ") for each in lines)

@@ -42,12 +42,12 @@ class ServedNode:
 @contextlib.asynccontextmanager
 async def running_node() -> AsyncIterator[ServedNode]:
     """Run a node until the end of the block."""
-    place = ServedNode()
-    await place.gateway.start("127.0.0.1", 0)
-    flowing = asyncio.create_task(place.flow())
+    served = ServedNode()
+    await served.gateway.start("127.0.0.1", 0)
+    flowing = asyncio.create_task(served.flow())
     try:
-        yield place
+        yield served
     finally:
         flowing.cancel()
         await asyncio.gather(flowing, return_exceptions=True)
-        await place.gateway.stop(grace_s=0.1)
+        await served.gateway.stop(grace_s=0.1)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from coterie.api.base import Command
 from coterie.api.jobs import Touched, TouchJob
@@ -43,13 +43,14 @@ from coterie.testing.server import QuickGateway
 if TYPE_CHECKING:
     import ssl
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 HOST = "127.0.0.1"
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 """Initial wall clock of each test."""
 
-LOOK_S_MOST = 10.0
+BLOCKED_S_MAX = 10.0
 CHECK_MS = 5_000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
@@ -76,7 +77,7 @@ class VirtualCluster(Closing):
         self._node = LocalNode(wall_ms=(wall - _EPOCH) // _MS)
         # The time of the clients; while time advances, one step behind that of the node.
         self._now_ms = self._node.now_ms()
-        self._ways: weakref.WeakSet[ClientLink] = weakref.WeakSet()
+        self._links: weakref.WeakSet[ClientLink] = weakref.WeakSet()
         self._all_cut = False
         self._sync_clients: list[VirtualSyncClient] = []
         self._lock = threading.Lock()
@@ -141,8 +142,8 @@ class VirtualCluster(Closing):
             >>> async with coterie.client() as client:
             ...     put = await client.tube("mail").put("welcome")
         """
-        way = self._way(cut=cut, paused=paused)
-        return VirtualClient(way, self._url, policy=policy, timeout_ms=timeout_ms)
+        link = self._new_link(cut=cut, paused=paused)
+        return VirtualClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
 
     def sync_client(
         self,
@@ -160,8 +161,8 @@ class VirtualCluster(Closing):
         Examples:
             >>> put = coterie.sync_client().tube("mail").put("welcome")
         """
-        way = self._way(cut=cut, paused=paused)
-        made = VirtualSyncClient(way, self._url, policy=policy, timeout_ms=timeout_ms)
+        link = self._new_link(cut=cut, paused=paused)
+        made = VirtualSyncClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
         self._sync_clients.append(made)
         return made
 
@@ -228,11 +229,11 @@ class VirtualCluster(Closing):
             ...     client.tube("mail").reserve(wait="30s")
             []
         """
-        self._run(self._skip(1))
+        self._call(self._skip, 1)
         try:
             yield
         finally:
-            self._run(self._skip(-1))
+            self._call(self._skip, -1)
 
     def until_waiting(self, count: int = 1, *, within_s: float = 10.0) -> None:
         """Wait until `count` requests wait in queues of the cluster.
@@ -293,8 +294,8 @@ class VirtualCluster(Closing):
             >>> session.state
             'lost'
         """
-        for way in self._ways_of(client):
-            way.cut()
+        for link in self._links_of(client):
+            link.cut()
         self._all_cut = self._all_cut or client is None
 
     def heal(self, client: VirtualClient | VirtualSyncClient | None = None) -> None:
@@ -309,7 +310,7 @@ class VirtualCluster(Closing):
         """
         if client is None:
             self._all_cut = False
-        self._change(ClientLink.heal, self._ways_of(client))
+        self._change(ClientLink.heal, self._links_of(client))
 
     def pause(self, client: VirtualClient | VirtualSyncClient) -> None:
         """Stop the clock of a client, like a process that is suspended.
@@ -323,8 +324,8 @@ class VirtualCluster(Closing):
             >>> session.state  # expired, but the client has not noticed
             'held'
         """
-        for way in self._ways_of(client):
-            way.pause()
+        for link in self._links_of(client):
+            link.pause()
 
     def resume(self, client: VirtualClient | VirtualSyncClient) -> None:
         """Resume a paused client; it immediately detects what it has lost.
@@ -336,9 +337,9 @@ class VirtualCluster(Closing):
             >>> session.state
             'lost'
         """
-        ways = self._ways_of(client)
-        self._change(ClientLink.resume, ways)
-        self._have_look(renewer for way in ways for renewer in renewers_of(way.clock))
+        links = self._links_of(client)
+        self._change(ClientLink.resume, links)
+        self._notify(renewer for link in links for renewer in renewers_of(link.clock))
 
     def fail_next(self, code: str, *, times: int = 1, on: str = "") -> None:
         """Let the next requests fail without executing them.
@@ -360,7 +361,7 @@ class VirtualCluster(Closing):
             ...     error.code
             'overloaded'
         """
-        self._run(self._plant(code, on, times))
+        self._call(self._faults.fail, code, on=on, times=times)
 
     def lose_next(self, *, times: int = 1, on: str = "") -> None:
         """Execute the next commands, but lose their responses: the callers get `Timeout`, which is
@@ -377,7 +378,7 @@ class VirtualCluster(Closing):
             ...     len(client.tube("mail").reserve())
             1
         """
-        self._run(self._plant(None, on, times))
+        self._call(self._faults.lose, on=on, times=times)
 
     def clear_faults(self) -> None:
         """Remove the failures that have not occurred.
@@ -387,22 +388,22 @@ class VirtualCluster(Closing):
             >>> coterie.clear_faults()
             >>> put = client.tube("mail").put("welcome")
         """
-        self._run(self._clear())
+        self._call(self._faults.clear)
 
     # Advancing the time.
 
-    def _change(self, change: Callable[[ClientLink], None], ways: Iterable[ClientLink]) -> None:
+    def _change(self, change: Callable[[ClientLink], None], links: Iterable[ClientLink]) -> None:
         """Reconnect or resume clients; renew their sessions before they can detect that this is
         due.
         """
 
-        async def changed() -> list[LeaseRenewer]:
-            for way in ways:
-                change(way)
+        def changed() -> list[LeaseRenewer]:
+            for link in links:
+                change(link)
             return self._pass(self._now_ms)
 
         with self._one_at_a_time():
-            self._have_look(self._run(changed()))
+            self._notify(self._call(changed))
 
     @contextlib.contextmanager
     def _one_at_a_time(self) -> Iterator[None]:
@@ -411,7 +412,7 @@ class VirtualCluster(Closing):
         Raises:
             RuntimeError: called by a callback that would wait for itself.
         """
-        if not self._passing.acquire(timeout=LOOK_S_MOST):
+        if not self._passing.acquire(timeout=BLOCKED_S_MAX):
             raise RuntimeError(
                 "time is already advancing; a callback such as on_state must not advance it, "
                 "because it is called in the meantime"
@@ -422,12 +423,9 @@ class VirtualCluster(Closing):
             self._passing.release()
 
     def _pass_until(self, until_ms: int) -> None:
-        while changed := self._run(self._in_thread(until_ms)):
-            self._have_look(changed)
-        self._check_again()
-
-    async def _in_thread(self, until_ms: int) -> list[LeaseRenewer]:
-        return self._pass(until_ms)
+        while changed := self._call(self._pass, until_ms):
+            self._notify(changed)
+        self._check_grants()
 
     def _pass(self, until_ms: int) -> list[LeaseRenewer]:
         """Advance the time to `until_ms`, or until a client must be notified; return the renewers
@@ -446,15 +444,15 @@ class VirtualCluster(Closing):
 
     def _step(self, until_ms: int) -> list[LeaseRenewer]:
         """Advance the time to the next moment at which a renewer must act."""
-        living, dying = self._renewers()
-        late = [renewer for renewer in living if renewer.lease.grace_at_ms - 1 <= self._now_ms]
+        connected, disconnected = self._renewers()
+        late = [renewer for renewer in connected if renewer.lease.grace_at_ms - 1 <= self._now_ms]
         changed = [renewer for renewer in late if self._renew(renewer)]
-        moments = {renewer: renewer.lease.next_change_ms(self._now_ms) for renewer in dying}
-        renewals = (renewer.lease.grace_at_ms - 1 for renewer in living)
+        moments = {renewer: renewer.lease.next_change_ms(self._now_ms) for renewer in disconnected}
+        renewals = (renewer.lease.grace_at_ms - 1 for renewer in connected)
         later = [moment for moment in (*moments.values(), *renewals) if moment > self._now_ms]
         now_ms = min([until_ms, *later])
         self._node.advance(now_ms - self._node.now_ms())
-        for renewer in living:
+        for renewer in connected:
             if renewer.lease.grace_at_ms - 1 <= now_ms:
                 self._renew(renewer)
         # Set last, so that no client in another thread sees this time before its session is
@@ -466,18 +464,18 @@ class VirtualCluster(Closing):
         """Return the renewers of connected clients, and those of disconnected clients, which must
         be notified.
         """
-        living: list[LeaseRenewer] = []
-        dying: list[LeaseRenewer] = []
-        for way in self._all_ways():
-            if way.is_paused:
+        connected: list[LeaseRenewer] = []
+        disconnected: list[LeaseRenewer] = []
+        for link in self._all_links():
+            if link.is_paused:
                 continue
-            for renewer in renewers_of(way.clock):
+            for renewer in renewers_of(link.clock):
                 loop = renewer.loop
                 if renewer.state == "lost" or not loop.is_running() or renewer in self._refused:
                     continue
-                renews = not way.is_cut and _renewal(renewer) is not None
-                (living if renews else dying).append(renewer)
-        return living, dying
+                renews = not link.is_cut and _renewal(renewer) is not None
+                (connected if renews else disconnected).append(renewer)
+        return connected, disconnected
 
     def _renew(self, renewer: LeaseRenewer) -> bool:
         """Renew a session as the client would do; return whether the client must be notified."""
@@ -492,30 +490,30 @@ class VirtualCluster(Closing):
         self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
         return True
 
-    def _have_look(self, changed: Iterable[LeaseRenewer]) -> None:
+    def _notify(self, changed: Iterable[LeaseRenewer]) -> None:
         """Let renewers check the clock, each in its own event loop, and wait for them."""
         by_loop: dict[asyncio.AbstractEventLoop, list[LeaseRenewer]] = {}
         for renewer in changed:
             by_loop.setdefault(renewer.loop, []).append(renewer)
-        for loop, those in by_loop.items():
+        for loop, renewers in by_loop.items():
             if loop is _running_loop():
-                self._look(those)
+                self._check(renewers)
             elif loop.is_running():
-                _in(loop, partial(self._look, those))
+                _call_in(loop, partial(self._check, renewers))
 
-    def _look(self, those: Iterable[LeaseRenewer]) -> None:
+    def _check(self, renewers: Iterable[LeaseRenewer]) -> None:
         """Runs in the event loop of the renewers."""
-        for renewer in those:
+        for renewer in renewers:
             if (why := self._refused.get(renewer)) is not None:
                 renewer.lose(why)
             else:
                 renewer.check()
 
-    def _check_again(self) -> None:
+    def _check_grants(self) -> None:
         """Request the state of grants that others can revoke, as a client does with each renewal."""
         by_loop: dict[asyncio.AbstractEventLoop, list[Session]] = {}
-        for way in self._all_ways():
-            for session in () if way.is_paused or way.is_cut else way.sessions():
+        for link in self._all_links():
+            for session in () if link.is_paused or link.is_cut else link.sessions():
                 by_loop.setdefault(session._renewer.loop, []).append(session)
         for loop, sessions in by_loop.items():
             if loop is _running_loop():
@@ -523,11 +521,11 @@ class VirtualCluster(Closing):
                     session._in_background(loop.create_task(session._compare(CHECK_MS)))
             elif loop.is_running():
                 checking = _check_all(sessions)
-                asyncio.run_coroutine_threadsafe(checking, loop).result(LOOK_S_MOST)
+                asyncio.run_coroutine_threadsafe(checking, loop).result(BLOCKED_S_MAX)
 
     # Skipping waits.
 
-    async def _skip(self, more: int) -> None:
+    def _skip(self, more: int) -> None:
         self._skips += more
         self._skip_soon()
 
@@ -542,16 +540,22 @@ class VirtualCluster(Closing):
         if not self._skips or not self._node.parked or due_ms is None:
             return
         for renewer in self._pass(max(due_ms, self._now_ms)):
-            renewer.loop.call_soon_threadsafe(self._look, (renewer,))
+            renewer.loop.call_soon_threadsafe(self._check, (renewer,))
         self._skip_soon()
 
     # In the node's thread.
 
-    def _run(self, doing: Coroutine[Any, Any, T]) -> T:
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._portal.is_closed:
-            doing.close()
+            coroutine.close()
             raise RuntimeError("this cluster is closed")
-        return self._portal.run(doing)
+        return self._portal.run(coroutine)
+
+    def _call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        async def call() -> T:
+            return function(*args, **kwargs)
+
+        return self._run(call())
 
     async def _start(self) -> None:
         routes = self._faults.around(NATIVE_ROUTES)
@@ -581,40 +585,31 @@ class VirtualCluster(Closing):
         finally:
             forget()
 
-    async def _plant(self, code: str | None, on: str, times: int) -> None:
-        if code is None:
-            self._faults.lose(on=on, times=times)
-        else:
-            self._faults.fail(code, on=on, times=times)
-
-    async def _clear(self) -> None:
-        self._faults.clear()
-
     # Connections.
 
-    def _way(self, *, cut: bool, paused: bool) -> ClientLink:
-        way = ClientLink(lambda: self._now_ms, self._url)
+    def _new_link(self, *, cut: bool, paused: bool) -> ClientLink:
+        link = ClientLink(lambda: self._now_ms, self._url)
         with self._lock:
-            self._ways.add(way)
+            self._links.add(link)
         if cut or self._all_cut:
-            way.cut()
+            link.cut()
         if paused:
-            way.pause()
-        return way
+            link.pause()
+        return link
 
-    def _all_ways(self) -> list[ClientLink]:
+    def _all_links(self) -> list[ClientLink]:
         with self._lock:
-            return list(self._ways)
+            return list(self._links)
 
-    def _ways_of(self, client: VirtualClient | VirtualSyncClient | None) -> list[ClientLink]:
+    def _links_of(self, client: VirtualClient | VirtualSyncClient | None) -> list[ClientLink]:
         if client is None:
-            return list(self._ways)
+            return self._all_links()
         if (
             not isinstance(client, VirtualClient | VirtualSyncClient)
-            or client.way not in self._ways
+            or client.link not in self._links
         ):
             raise TypeError(f"{client!r} was not made by `client` or `sync_client` of this cluster")
-        return [client.way]
+        return [client.link]
 
 
 async def _check_all(sessions: Iterable[Session]) -> None:
@@ -640,7 +635,7 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def _in(loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
+def _call_in(loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
     """Call a function in the event loop of another thread, and wait for it.
 
     Raises:
@@ -655,8 +650,8 @@ def _in(loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
             done.set()
 
     loop.call_soon_threadsafe(run)
-    if not done.wait(LOOK_S_MOST):
+    if not done.wait(BLOCKED_S_MAX):
         raise RuntimeError(
-            f"the event loop of a client is blocked for {LOOK_S_MOST:g} s: in a coroutine, call "
+            f"the event loop of a client is blocked for {BLOCKED_S_MAX:g} s: in a coroutine, call "
             "`advance` in the thread of the event loop, or use `asyncio.to_thread`"
         )
