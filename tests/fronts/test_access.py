@@ -17,7 +17,7 @@ from coterie.fronts.sessionlock.http import SessionLockFront
 from coterie.gateway.access import FrontGuard
 from coterie.gateway.principals import Principals, rights_of, root_token
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import asking
+from tests.fronts.asking import asking, started
 from tests.fronts.beanstalkd_client import BeanstalkClient
 from tests.fronts.context import context_of
 from tests.fronts.test_postgres import HOST, connected, one
@@ -72,13 +72,10 @@ async def test_the_password_of_a_postgres_user_is_a_token() -> None:
 
     context = replace(context_of(node), sign_in=sign_in)
     front = PostgresFront(context, parse_columns("id bigint, data text"))
-    await front.start(HOST, 0)
-    try:
+    async with started(front):
         for password in ("", "wrong"):
             with pytest.raises(psycopg.OperationalError, match="password"):
                 await connected(front, password=password)
         db = await connected(front, password=root_token(secret))
         assert isinstance(await one(db, "SELECT start_session()"), int)
         await db.close()
-    finally:
-        await front.stop(1.0)

@@ -22,7 +22,7 @@ from coterie.fronts.beanstalkd.connection import SAFETY_MARGIN_MS
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
 from coterie.fronts.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import until
+from tests.fronts.asking import started, until
 from tests.fronts.beanstalkd_client import BeanstalkClient
 from tests.fronts.context import WALL_MS, context_of
 from tests.walks import scaled
@@ -41,10 +41,8 @@ def node() -> LocalNode:
 @pytest_asyncio.fixture
 async def front(node: LocalNode) -> AsyncIterator[BeanstalkdFront]:
     """A running front."""
-    one = BeanstalkdFront(context_of(node), job_bytes_max=100)
-    await one.start(HOST, 0)
-    yield one
-    await one.stop(1.0)
+    async with started(BeanstalkdFront(context_of(node), job_bytes_max=100)) as one:
+        yield one
 
 
 @pytest_asyncio.fixture

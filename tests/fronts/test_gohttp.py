@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -17,7 +18,7 @@ from coterie.fronts.gohttp import durations, gojson, messages, queries
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, Serve
 from coterie.fronts.gohttp.routers import HttpRouter, ServeMux
 from coterie.fronts.gohttp.server import GoServer
-from tests.fronts.asking import until
+from tests.fronts.asking import started, until
 from tests.node.scarce import scarce_descriptors
 from tests.walks import scaled
 
@@ -361,22 +362,10 @@ def test_random_durations_raise_no_other_error(text: str) -> None:
 # Connections.
 
 
-@contextlib.asynccontextmanager
-async def _serving(
-    serve: Serve,
-    *,
-    waits: Callable[[str], bool] | None = None,
-    connections_max: int = 100,
-    body_bytes_max: int = 10,
-) -> AsyncIterator[GoServer]:
-    server = GoServer(
-        "test", serve, waits=waits, connections_max=connections_max, body_bytes_max=body_bytes_max
+def _serving(serve: Serve, **options: Any) -> contextlib.AbstractAsyncContextManager[GoServer]:
+    return started(
+        GoServer("test", serve, **{"connections_max": 100, "body_bytes_max": 10, **options})
     )
-    await server.start(HOST, 0)
-    try:
-        yield server
-    finally:
-        await server.stop(1.0)
 
 
 @contextlib.asynccontextmanager
@@ -579,13 +568,10 @@ async def test_a_client_that_does_not_read_is_disconnected() -> None:
     async def large(request: GoRequest) -> GoResponse:
         return GoResponse(body=b"x" * 64 * 1024 * 1024)
 
-    server = GoServer("test", large, write_timeout_s=0.05)
-    await server.start(HOST, 0)
-    async with _dialled(server) as (_, writer):
+    async with _serving(large, write_timeout_s=0.05) as server, _dialled(server) as (_, writer):
         writer.write(_get("/"))
         await until(lambda: server.connections == 1)
         await until(lambda: server.connections == 0)
-    await server.stop(1.0)
 
 
 @pytest.mark.both_loops

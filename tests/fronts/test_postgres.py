@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import struct
-from collections.abc import AsyncIterator
 
 import psycopg
 import pytest
@@ -18,23 +17,18 @@ from coterie.fronts.postgres import connection, wire
 from coterie.fronts.postgres.front import PostgresFront
 from coterie.fronts.postgres.functions import parse_columns
 from coterie.testing.local_node import LocalNode
+from tests.fronts.asking import started
 from tests.fronts.context import context_of
 from tests.walks import scaled
 
 HOST = "127.0.0.1"
 
 
-@contextlib.asynccontextmanager
-async def serving(
+def serving(
     node: LocalNode | None = None, columns: str = "id bigint, data text"
-) -> AsyncIterator[PostgresFront]:
+) -> contextlib.AbstractAsyncContextManager[PostgresFront]:
     """Run a front with its own state machine."""
-    front = PostgresFront(context_of(node or LocalNode()), parse_columns(columns))
-    await front.start(HOST, 0)
-    try:
-        yield front
-    finally:
-        await front.stop(1.0)
+    return started(PostgresFront(context_of(node or LocalNode()), parse_columns(columns)))
 
 
 async def connected(

@@ -13,6 +13,7 @@ import pytest
 from coterie.errors import ShuttingDown, Timeout
 from coterie.fronts.sessionlock.http import BODY_BYTES_MAX, SessionLockFront
 from coterie.testing.local_node import LocalNode
+from tests.fronts.asking import started
 from tests.fronts.context import context_of
 
 
@@ -35,21 +36,17 @@ class Caller:
 async def calling(node: LocalNode | None = None) -> AsyncIterator[Caller]:
     """Run a front with its own state machine."""
     front = SessionLockFront(context_of(node or LocalNode()))
-    await front.start("127.0.0.1", 0)
-    host, port = front.addresses[0]
-    try:
-        async with aiohttp.ClientSession() as http:
-            yield Caller(http, f"http://{host}:{port}")
-    finally:
-        await front.stop(1.0)
+    async with started(front), aiohttp.ClientSession() as http:
+        host, port = front.addresses[0]
+        yield Caller(http, f"http://{host}:{port}")
 
 
 async def test_all_functions() -> None:
     """In the order of the Runner."""
     async with calling() as call:
-        status, started = await call("start_session", data=b"")
+        status, opened = await call("start_session", data=b"")
         assert status == 200
-        session = started["session_id"]
+        session = opened["session_id"]
         tasks = [{"id": 1, "data": "a"}, {"id": "two"}]
         assert await call("add_tasks", {"tasks": tasks}) == (204, None)
         assert await call("bump_session", {"session_id": session}) == (204, None)

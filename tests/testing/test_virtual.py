@@ -176,7 +176,7 @@ class TestTime:
         self, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """A callback that advances the time would wait for itself, so it raises an error."""
-        monkeypatch.setattr("coterie.testing.virtual.LOOK_S_MOST", 0.1)
+        monkeypatch.setattr("coterie.testing.virtual.BLOCKED_S_MAX", 0.1)
         told: list[str] = []
 
         def on_state(state: str) -> None:
