@@ -42,63 +42,42 @@ FORWARDED = (
 NAME_TIMEOUT_MS = 1_000
 
 
-@dataclass(frozen=True, slots=True)
-class HoldRequest:
-    """What to acquire, and the command to run.
-
-    Attributes:
-        create: returns the lock, units or claim of a session, which is then acquired.
-        variables: returns environment variables for the command.
-        is_quiet: print nothing if another client holds it.
-    """
-
-    create: Callable[[Session, OnState], HeldBySession]
-    variables: Callable[[HeldBySession], Mapping[str, str]]
-    command: Sequence[str]
-    wait_ms: int
-    ttl_ms: int
-    session_name: str
-    is_quiet: bool = False
-
-
+@dataclass(slots=True, kw_only=True)
 class HoldingRun:
     """One run of a command under a lock, units or a ticket.
 
-    Args:
+    Attributes:
+        create: returns the lock, units or claim of a session, which is then acquired.
         environ: environment of the command.
+        variables: returns more environment variables.
+        is_quiet: print nothing if another client holds it.
         log: prints a message.
     """
 
-    def __init__(
-        self,
-        client: Client,
-        guarded: Guarded,
-        request: HoldRequest,
-        *,
-        environ: Mapping[str, str],
-        log: Callable[[str], None],
-    ):
-        self._client = client
-        self._guarded = guarded
-        self._request = request
-        self._environ = environ
-        self._log = log
-        # The task that acquires; None while the command runs.
-        self._acquiring: asyncio.Task[int] | None = None
-        self._received_signal = 0
+    client: Client
+    guarded: Guarded
+    create: Callable[[Session, OnState], HeldBySession]
+    command: Sequence[str]
+    environ: Mapping[str, str]
+    variables: Callable[[HeldBySession], Mapping[str, str]]
+    wait_ms: int
+    ttl_ms: int
+    session_name: str
+    is_quiet: bool
+    log: Callable[[str], None]
+    # The task that acquires; None while the command runs.
+    _acquiring: asyncio.Task[int] | None = None
+    _received_signal: int = 0
 
     async def run(self) -> int:
         """Acquire, run the command, release; return the exit code."""
-        request = self._request
         # Without the arguments: they may be secrets, and every client can list sessions.
         meta = {
-            "command": request.command[0][:200],
+            "command": self.command[0][:200],
             "host": os.uname().nodename,
             "pid": os.getpid(),
         }
-        session = self._client.session(
-            ttl=f"{request.ttl_ms}ms", name=request.session_name, meta=meta
-        )
+        session = self.client.session(ttl=f"{self.ttl_ms}ms", name=self.session_name, meta=meta)
         self._acquiring = asyncio.current_task()
         with self._handling_signals():
             try:
@@ -115,42 +94,42 @@ class HoldingRun:
         try:
             await session.open()
         except Refused as error:
-            self._log(f"cannot open a session: {error.detail}")
+            self.log(f"cannot open a session: {error.detail}")
             return EXIT_NOT_ACQUIRED
         except CoterieError as error:
             hint = f"; {text}" if (text := hint_for(error)) else ""
-            self._log(f"cannot reach the cluster: {error.detail}{hint}")
+            self.log(f"cannot reach the cluster: {error.detail}{hint}")
             return EXIT_UNREACHABLE
-        holding = self._request.create(session, self._on_state)
+        holding = self.create(session, self._on_state)
         try:
-            await holding.acquire(f"{self._request.wait_ms}ms")
+            await holding.acquire(f"{self.wait_ms}ms")
             self._acquiring = None
             code = await self._run_command(holding)
             await holding.release()
         except LockLost as loss:
-            self._log(loss.detail)
+            self.log(loss.detail)
             return EXIT_LOST
         except Refused as error:
-            if not (self._request.is_quiet and isinstance(error, Occupied)):
-                self._log(await self._with_session_name(error))
+            if not (self.is_quiet and isinstance(error, Occupied)):
+                self.log(await self._with_session_name(error))
             return EXIT_NOT_ACQUIRED
         except CoterieError as error:
-            self._log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
+            self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
             return EXIT_UNREACHABLE
         return code
 
     def _on_state(self, state: LeaseState) -> None:
         if state == "grace":
-            self._log("cannot renew the session; stopping the command")
+            self.log("cannot renew the session; stopping the command")
         elif state == "held":
-            self._log("the session was renewed again")
-        self._guarded.update_deadlines()
+            self.log("the session was renewed again")
+        self.guarded.update_deadlines()
 
     async def _run_command(self, holding: HeldBySession) -> int:
-        command = self._request.command
+        command = self.command
         environ = {
-            **self._environ,
-            **self._request.variables(holding),
+            **self.environ,
+            **self.variables(holding),
             "COTERIE_SESSION": holding.session.id,
             "COTERIE_TOKEN": str(holding.token),
         }
@@ -161,15 +140,15 @@ class HoldingRun:
 
         try:
             return exit_code_of(
-                await self._guarded.run(command, environ, deadlines=deadlines, log=self._log)
+                await self.guarded.run(command, environ, deadlines=deadlines, log=self.log)
             )
         except Stopped:
             return EXIT_LOST
         except FileNotFoundError:
-            self._log(f"{command[0]}: command not found")
+            self.log(f"{command[0]}: command not found")
             return EXIT_NOT_FOUND
         except OSError as error:
-            self._log(f"{command[0]}: cannot run the command: {error.strerror}")
+            self.log(f"{command[0]}: cannot run the command: {error.strerror}")
             return EXIT_NOT_EXECUTABLE
 
     async def _with_session_name(self, error: Refused) -> str:
@@ -179,7 +158,7 @@ class HoldingRun:
             return error.detail
         request = Request("GET", f"{path_of('sessions', holder)}?consistency=stale")
         try:
-            name = (await self._client.call(request, timeout_ms=NAME_TIMEOUT_MS)).body.get("name")
+            name = (await self.client.call(request, timeout_ms=NAME_TIMEOUT_MS)).body.get("name")
         except CoterieError:
             return error.detail
         if not isinstance(name, str) or not name.isprintable():
@@ -202,7 +181,7 @@ class HoldingRun:
 
     def _on_signal(self, number: int) -> None:
         if self._acquiring is None:
-            self._guarded.signal(number)
+            self.guarded.signal(number)
         elif not self._received_signal:
             self._received_signal = number
             self._acquiring.cancel()

@@ -98,18 +98,15 @@ def hold(
     create: Callable[[Session, OnState], HeldBySession],
     variables: Callable[[HeldBySession], Mapping[str, str]],
     *,
-    command: tuple[str, ...],
-    wait_ms: int,
-    ttl_ms: int,
     reach_ms: int,
-    is_quiet: bool,
     endpoints: tuple[str, ...],
+    **options: Any,
 ) -> NoReturn:
     """Run a command while holding a lock, units or a ticket, and exit with its code.
 
     Args:
         name: the command line without options, such as `lock orders`.
-        create, variables: see `holding.HoldRequest`.
+        create, variables, options: see `holding.HoldingRun`.
     """
     import asyncio
 
@@ -117,19 +114,19 @@ def hold(
 
     # The guard process starts while this one imports the client.
     with Guarded() as guarded:
-        from coterie.cli.holding import HoldingRun, HoldRequest
-
-        session_name = f"coterie {name} ({os.uname().nodename}, process {os.getpid()})"
-        request = HoldRequest(create, variables, command, wait_ms, ttl_ms, session_name, is_quiet)
+        from coterie.cli.holding import HoldingRun
 
         async def run() -> int:
             async with async_client(endpoints, reach_ms) as client:
                 return await HoldingRun(
-                    client,
-                    guarded,
-                    request,
+                    client=client,
+                    guarded=guarded,
+                    create=create,
+                    variables=variables,
+                    session_name=f"coterie {name} ({os.uname().nodename}, process {os.getpid()})",
                     environ=child_environ(os.environ, endpoints),
                     log=lambda text: echo_err(f"coterie {name.partition(' ')[0]}: {text}"),
+                    **options,
                 ).run()
 
         exit_with(asyncio.run(run()))
