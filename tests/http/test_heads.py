@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.http.heads import CHUNKED, BadHead, Head, RequestReader
+from coterie.http.heads import CHUNKED, BadHead, RequestHead, RequestReader
 from tests.walks import scaled
 
 
-def read(data: bytes) -> Head | None:
+def read(data: bytes) -> RequestHead | None:
     """Parse a head."""
     message = RequestReader(fields_max=128)
     message.feed(data)
@@ -23,7 +23,7 @@ def test_a_head_has_its_parts() -> None:
         b"POST /v1/a%2Fb?c=d HTTP/1.1\r\nHost: x\r\nX-A: b\r\nx-a: C\r\nContent-Length: 2\r\n\r\n"
     )
     fields = {b"host": b"x", b"x-a": b"b, C", b"content-length": b"2"}
-    assert head == Head("POST", "/v1/a%2Fb?c=d", fields, 2, is_last=False)
+    assert head == RequestHead("POST", "/v1/a%2Fb?c=d", fields, 2, is_last=False)
     assert head.field(b"x-a") == "b, C"
     assert head.field(b"accept") is None
 

@@ -33,7 +33,7 @@ from coterie.gateway.service import Context, RouteHandler, Target
 from coterie.gateway.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
 from coterie.http import browsers
 from coterie.http.connection import Connection
-from coterie.http.heads import BadHead, Head
+from coterie.http.heads import BadHead, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
 from coterie.replication.backups import BackupInvalid
 from coterie.telemetry import logs
@@ -80,7 +80,7 @@ class RoutePlan:
 
     site: ApiHandler
     service: RouteHandler
-    head: Head
+    head: RequestHead
     path: str
     query: str
     target: Target | None
@@ -152,7 +152,7 @@ class ApiHandler:
         self._slow: dict[str | None, float] = {}
         self._slow_at = 0.0
 
-    def plan(self, head: Head) -> RoutePlan | UnknownRoute:
+    def plan(self, head: RequestHead) -> RoutePlan | UnknownRoute:
         """Return how to answer a request."""
         path, _, query = _path_of(head.target).partition("?")
         content_type = head.field(b"content-type")

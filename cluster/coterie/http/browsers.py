@@ -15,10 +15,10 @@ import ipaddress
 from collections.abc import Container
 from urllib.parse import urlsplit
 
-from coterie.http.heads import Head
+from coterie.http.heads import RequestHead
 
 
-def refusal(head: Head, hosts: Container[str], *, reads_are_safe: bool = True) -> str | None:
+def refusal(head: RequestHead, hosts: Container[str], *, reads_are_safe: bool = True) -> str | None:
     """Return why a request is refused, or None if it is allowed.
 
     Args:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Final, Protocol, cast
 
-from coterie.http.heads import CHUNKED, BadHead, Head, HeadReader, RequestReader
+from coterie.http.heads import CHUNKED, BadHead, HeadReader, RequestHead, RequestReader
 from coterie.http.limits import BUFFERS, UNCOUNTED_BYTES, Limits
 
 UNREAD_BYTES_HIGH: Final = 64 * 1024
@@ -90,7 +90,7 @@ class Plan(Protocol):
 class Handler(Protocol):
     """Responds to the requests of a server."""
 
-    def plan(self, head: Head) -> Plan:
+    def plan(self, head: RequestHead) -> Plan:
         """Return the plan for a request.
 
         Raises:
@@ -126,7 +126,7 @@ class ServerState:
     write_timeout_s: float
     heads: HeadReader
     uncached_field: bytes = b""
-    known: dict[bytes, tuple[Head, Plan]] = field(default_factory=dict)
+    known: dict[bytes, tuple[RequestHead, Plan]] = field(default_factory=dict)
 
 
 class Connection(asyncio.Protocol):
@@ -499,7 +499,7 @@ class Connection(asyncio.Protocol):
             # The client sends no more data.
             self._end()
 
-    def _learn(self, line: bytes) -> tuple[Head, Plan] | None:
+    def _learn(self, line: bytes) -> tuple[RequestHead, Plan] | None:
         """Parse a head and plan its response; return None if the request was refused.
 
         Raises:

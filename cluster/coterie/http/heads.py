@@ -13,7 +13,7 @@ END: Final = b"\r\n\r\n"
 """The end of every head."""
 
 CHUNKED: Final = -1
-"""The value of `Head.length` for a chunked body."""
+"""The value of `RequestHead.length` for a chunked body."""
 
 _TLS: Final = b"\x16\x03"
 _ONCE: Final = frozenset({b"host", b"content-type"})
@@ -23,7 +23,7 @@ class BadHead(ValueError):
     """The data is not the head of a valid HTTP/1.1 request."""
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     """The head of a request.
 
     Attributes:
@@ -82,7 +82,7 @@ class RequestReader:
         self.fields: dict[bytes, bytes] = {}
         self.body: list[bytes] = []
         self.size = 0
-        self.head: Head | None = None
+        self.head: RequestHead | None = None
         self.is_complete = False
 
     def feed(self, data: bytes) -> None:
@@ -134,7 +134,7 @@ class RequestReader:
         else:
             length = int(fields.get(b"content-length", b"0"))
         connection = fields.get(b"connection")
-        self.head = Head(
+        self.head = RequestHead(
             parser.get_method().decode(),
             self._target.decode("latin-1"),
             fields,

@@ -30,7 +30,7 @@ from coterie.fronts.gohttp.messages import (
 )
 from coterie.http.connection import Connection, ServerState
 from coterie.http.dates import date
-from coterie.http.heads import BadHead, Head, HeadReader, RequestReader
+from coterie.http.heads import BadHead, HeadReader, RequestHead, RequestReader
 from coterie.http.limits import Limits
 from coterie.http.server import Server
 from coterie.node.clock import monotonic
@@ -90,7 +90,7 @@ class GoServer:
         write_timeout_s: float = WRITE_TIMEOUT_S,
         body_bytes_max: int = FORM_BYTES_MAX,
         too_large: GoResponse = TOO_LARGE,
-        refusal: Callable[[Head], str | None] = lambda _: None,
+        refusal: Callable[[RequestHead], str | None] = lambda _: None,
         health_checks: Container[str] = (),
     ):
         self.name = name
@@ -181,7 +181,7 @@ class GoServer:
 
     # Called by connections.
 
-    def plan(self, head: Head) -> _Plan:
+    def plan(self, head: RequestHead) -> _Plan:
         """Return how to respond to a request."""
         return _Plan(self, head, self.body_bytes_max)
 
@@ -201,7 +201,7 @@ class _Plan(NamedTuple):
     """See `http.connection.Plan`."""
 
     server: GoServer
-    head: Head
+    head: RequestHead
     body_bytes_max: int
     wants_body: bool = True
     is_cacheable: bool = False
@@ -227,7 +227,13 @@ class _Exchange:
     __slots__ = ("_body", "_connection", "_head", "_server", "_task", "waits")
 
     def __init__(
-        self, server: GoServer, head: Head, connection: Connection, body: bytes, *, waits: bool
+        self,
+        server: GoServer,
+        head: RequestHead,
+        connection: Connection,
+        body: bytes,
+        *,
+        waits: bool,
     ):
         self.waits = waits
         self._server = server
@@ -285,7 +291,7 @@ class _Exchange:
 class _Fields(Mapping[str, str]):
     """The header fields of a request; names are case-insensitive."""
 
-    def __init__(self, head: Head):
+    def __init__(self, head: RequestHead):
         self._head = head
 
     def __getitem__(self, name: str) -> str:

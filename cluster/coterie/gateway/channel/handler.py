@@ -21,7 +21,7 @@ from coterie.gateway.requests import bad_request
 from coterie.gateway.routes import Stream
 from coterie.http import browsers
 from coterie.http.connection import CACHED_HEAD_BYTES_MAX, CACHED_HEADS_MAX, Connection
-from coterie.http.heads import Head
+from coterie.http.heads import RequestHead
 
 _TURNS_S: Final = 0.005
 """Time for the operations of all channels in each iteration of the event loop."""
@@ -58,7 +58,7 @@ class ChannelHandler:
         # Channels with work, in order of their turns.
         self._busy: OrderedDict[Channel, None] = OrderedDict()
 
-    def plan(self, head: Head) -> RoutePlan | UnknownRoute | ChannelPlan:
+    def plan(self, head: RequestHead) -> RoutePlan | UnknownRoute | ChannelPlan:
         """Return how to answer an HTTP request."""
         if head.target != PATH:
             return self.site.plan(head)
@@ -115,7 +115,7 @@ class ChannelHandler:
         if headers is not None:
             given = msgspec.structs.asdict(headers).items()
             fields |= {name.encode(): value.encode() for name, value in given if value is not None}
-        plan = self.site.plan(Head(method, target, fields, 0, False))
+        plan = self.site.plan(RequestHead(method, target, fields, 0, False))
         if isinstance(plan, UnknownRoute):
             raise plan.problem
         route = plan.service.route
