@@ -418,6 +418,9 @@ def _check_load(machine: Machine, right: bytes) -> None:
         loaded = Machine.load(machine.dump())
     except ValueError as error:
         raise Violation("snapshots lose nothing", f"a dump cannot be loaded: {error}") from error
+    # A second dump would lack the same objects as the first one.
+    if loaded.counts() != machine.counts():
+        raise Violation("snapshots lose nothing", f"{loaded.counts()}; expected {machine.counts()}")
     if b"".join(snapshot.encode(loaded.dump())) != right:
         raise Violation("snapshots lose nothing", "a loaded machine dumps another state")
 
