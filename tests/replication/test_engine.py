@@ -36,7 +36,7 @@ from coterie.wire.frames import (
     VoteRequest,
     VoteResponse,
 )
-from tests.replication.group import Group, Packet, carries, hand_driven, numbered
+from tests.replication.group import STEP_S, Group, Packet, carries, hand_driven, numbered
 
 SMALL = EngineSettings(
     window=100, snapshot_entries=20, snapshot_chunk_bytes=100, snapshot_window_bytes=300
@@ -1106,6 +1106,30 @@ def test_a_long_log_is_applied_in_bounded_parts(make: Make) -> None:
 
     group.until(watch)
     assert max(after - before for before, after in itertools.pairwise(steps)) == 10
+
+
+def test_a_log_of_slow_entries_is_applied_in_parts_of_limited_time(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An entry of a few bytes takes long if many sessions expire in it."""
+    group = make(settings=EngineSettings(apply_s_max=2.5 * STEP_S))
+    group.elect("a")
+    group.commit(*numbered(30))
+    group.restart("b")
+    toy, steps = group.toy("b"), []
+    apply = toy.apply
+
+    def apply_slowly(index: int, payload: bytes) -> None:
+        group.steps += 1
+        apply(index, payload)
+
+    def watch() -> bool:
+        steps.append(len(toy.applied))
+        return group.is_level()
+
+    monkeypatch.setattr(toy, "apply", apply_slowly)
+    group.until(watch)
+    assert max(after - before for before, after in itertools.pairwise(steps)) == 3
 
 
 def test_a_log_of_large_entries_is_applied_in_parts_of_so_many_bytes(make: Make) -> None:

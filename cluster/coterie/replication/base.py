@@ -62,6 +62,7 @@ class EngineSettings:
     append_window_bytes: int = 16 << 20
     apply_entries_max: int = 512
     apply_bytes_max: int = 256 << 10
+    apply_s_max: float = 0.01
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 64 << 20
     snapshot_chunk_bytes: int = 256 << 10

@@ -516,21 +516,30 @@ class Engine(Elections):
             if self.last_index > last_index:
                 self._ahead()
         if commit_index > self._SyncObj__raftLastApplied + 1:
-            self._SyncObj__raftCommitIndex = self._apply_bound(commit_index)
+            self._apply_some(commit_index)
+        else:
+            super()._SyncObj__applyLogEntries()
+        return False  # Nothing has to be sent.
+
+    def _apply_some(self, commit_index: int) -> None:
+        """Apply entries until one of the limits of a round is reached.
+
+        The size of an entry does not show its work: hundreds of sessions may expire in an empty one.
+        """
+        settings, size = self.settings, 0
+        until = self._now() + settings.apply_s_max
+        position = self.applied_index + 1 - self.first_index
+        count = min(commit_index - self.applied_index, settings.apply_entries_max)
         try:
-            return bool(super()._SyncObj__applyLogEntries())
+            for command, index, _ in self.journal[position : position + count]:
+                # The library applies everything that is committed.
+                self._SyncObj__raftCommitIndex = index
+                super()._SyncObj__applyLogEntries()
+                size += len(command)
+                if size >= settings.apply_bytes_max or self._now() >= until:
+                    break
         finally:
             self._SyncObj__raftCommitIndex = commit_index
-
-    def _apply_bound(self, commit_index: int) -> int:
-        """Return the last entry that this round may apply; entries can be large under load."""
-        settings, index, size = self.settings, self.applied_index, 0
-        position = index + 1 - self.first_index
-        for command, index, _ in self.journal[position : position + settings.apply_entries_max]:
-            size += len(command)
-            if index == commit_index or size >= settings.apply_bytes_max:
-                break
-        return index
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         """Pass the payload to the application instead of unpickling it."""
