@@ -33,8 +33,8 @@ from coterie.replication.disk import Disk, DiskFailed, File
 from coterie.wire.frames import SnapshotHead
 
 CHUNK_BYTES_MAX: Final = 64 << 20
-SYNC_EVERY_BYTES: Final = 8 << 20
-"""A long file is synced in parts, because a single sync at its end would delay that of the journal."""
+SYNC_EVERY_BYTES: Final = 1 << 20
+"""A long file is synced in small parts, because a sync of the journal waits for other writes to the disk."""
 
 _PIECE_BYTES: Final = 1 << 20
 _VERSION: Final = 2
