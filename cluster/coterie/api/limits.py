@@ -16,7 +16,7 @@ EXPIRED_PER_ENTRY_MAX = {2: 1_000}
 """Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
 entries, so that no entry takes long. The same number can be closed."""
 
-RELEASED_PER_STEP_MAX = {2: 1_000}
+RELEASED_PER_STEP_MAX = {2: 250}
 """A session that holds and waits for more objects ends in several steps, one in each log entry."""
 
 WAITERS_PER_LOCK_MAX = 10_000
