@@ -390,7 +390,7 @@ def _settle(world: World) -> None:
         }
         answered = [probe.host.name for probe in probes if probe.is_answered]
         if len(answered) == len(probes) and (what := unsettled()) is not None:
-            raise Violation("what nodes owe is done in the end", what)
+            raise Violation("internal commands are applied", what)
         raise Violation(
             "works again after healing",
             f"top {raft.top}, nodes {state}, writes answered through {answered}",

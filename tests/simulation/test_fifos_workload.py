@@ -110,11 +110,11 @@ def test_a_turn_that_is_taken_away_is_detected(fifo: Bench) -> None:
     turn = accepted(fifo, "a")
     fifo.book.acknowledged(REQUEST, turn)
     fifo.hear(ReturnTurn("gate", "a", turn.token))
-    assert fifo.complaints == ["a turn stays with who heard of it"]
+    assert fifo.complaints == ["a received turn is kept"]
     again = accepted(fifo, "a")
     fifo.hear(ReturnTurn("gate", "a", again.token))
     fifo.book.acknowledged(REQUEST, again)
-    assert fifo.complaints == ["a turn stays with who heard of it"] * 2
+    assert fifo.complaints == ["a received turn is kept"] * 2
 
 
 @pytest.mark.parametrize("what", ["done", "not_done", "not_accepted", "lost"])

@@ -117,9 +117,9 @@ def test_a_cancelled_reservation_is_detected(bench: Bench) -> None:
     bench.reserve(5)
     bench.hear(CancelJob(1), Cancelled(1, True, "gone", None))
     assert bench.complaints == [
-        "a cancelled job is nobody's",
+        "no worker after a cancel",
         "exactly one end of a job",
-        "a cancelled job is nobody's",
+        "no worker after a cancel",
     ]
 
 
@@ -136,7 +136,7 @@ def test_two_jobs_with_the_same_key_are_detected() -> None:
     bench = Bench()
     bench.put(1, key="k")
     bench.put(2, key="k")
-    assert bench.complaints == ["a key lives once"]
+    assert bench.complaints == ["one job per key"]
 
 
 def test_a_lost_job_is_detected(bench: Bench) -> None:

@@ -92,7 +92,7 @@ def only_the_first_is_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
         (several_locks_are_overtaken, "multilocks", {"no barging"}),
         (a_held_lock_is_no_obstacle, "multilocks", {"mutual exclusion"}),
         (the_last_lock_is_missing, "multilocks", {"all or none"}),
-        (locks_remain_with_ended_sessions, "multilocks", {"a session takes all along", "locks"}),
+        (locks_remain_with_ended_sessions, "multilocks", {"no orphaned grants", "locks"}),
         (nothing_is_looked_at_beforehand, "batch", {"all or none"}),
         (only_the_first_is_looked_at, "batch", {"all or none"}),
     ],

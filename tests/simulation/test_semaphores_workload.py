@@ -80,7 +80,7 @@ def test_units_that_outlive_their_session_are_detected(monkeypatch: pytest.Monke
     monkeypatch.setattr(Semaphores, "free", lambda *_: None)
     bench = Bench()
     story(bench)
-    assert "a session takes all along" in bench.complaints
+    assert "no orphaned grants" in bench.complaints
 
 
 def test_a_grant_without_an_outcome_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -116,10 +116,10 @@ def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
         (any_token_will_do, {"one holder of a task"}),
         (everything_for_the_first, {"fair shares"}),
         (shares_are_wrong, {"fair shares"}),
-        (tasks_remain_with_ended_sessions, {"tasks", "the machine raises nothing"}),
+        (tasks_remain_with_ended_sessions, {"tasks", "no exception in apply"}),
         (
             a_given_back_task_has_two_holders,
-            {"tasks", "the machine raises nothing", "snapshots lose nothing"},
+            {"tasks", "no exception in apply", "snapshots lose nothing"},
         ),
         (slots_are_left_out, {"slots"}),
         (late_slots_are_run, {"slots"}),

@@ -99,7 +99,7 @@ def test_tickets_that_outlive_their_issuer_are_detected(monkeypatch: pytest.Monk
     monkeypatch.setattr(Tickets, "free", lambda *_: None)
     bench = Bench()
     story(bench)
-    assert "a session takes all along" in bench.complaints
+    assert "no orphaned grants" in bench.complaints
 
 
 def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -186,7 +186,7 @@ def test_a_refused_request_must_not_be_executed(bench: Bench) -> None:
     late = bench.ask(OpenSession("m", 1_000))
     bench.timeline.refused(late[0], errors.NoLeader("none"))
     bench.commit(late)
-    assert bench.complaints == ["refused means never"] * 2
+    assert bench.complaints == ["a refusal has no effect"] * 2
 
 
 def test_a_stale_read_is_detected(bench: Bench) -> None:
@@ -194,7 +194,7 @@ def test_a_stale_read_is_detected(bench: Bench) -> None:
     request = bench.do(OpenSession("n", 1_000))
     bench.timeline.acknowledge(request, bench.outcome(request), bench.index)
     bench.timeline.read_served("b", bench.timeline.acknowledged, bench.index - 1)
-    assert bench.complaints == ["reads miss nothing"]
+    assert bench.complaints == ["no stale reads"]
 
 
 def test_a_repeat_with_another_outcome_is_detected(bench: Bench) -> None:

@@ -124,7 +124,7 @@ class Timeline:
         try:
             answers = machine.apply(index, batch)
         except Exception as error:
-            raise Violation("the machine raises nothing", f"entry {index}: {error!r}") from error
+            raise Violation("no exception in apply", f"entry {index}: {error!r}") from error
         self._digests.append(machine.digest)
         if self.raised_us is None and machine.level > 1:
             self.raised_us = self._now_us()
@@ -169,7 +169,7 @@ class Timeline:
                 f"{request} was told position {position}, the entry is {index}",
             )
         if isinstance(outcome, SessionClosed) and outcome.session in self._ending:
-            self._complain("a session takes all along", f"{request} was told {outcome} too early")
+            self._complain("no orphaned grants", f"{request} was told {outcome} too early")
         self.acknowledged = max(self.acknowledged, index)
         for book in self.books:
             book.acknowledged(request, outcome)
@@ -180,7 +180,7 @@ class Timeline:
         known = self._answers.get(request)
         if known is not None:
             self._complain(
-                "refused means never", f"{request} was told {error!r}, entry {known[1]} did it"
+                "a refusal has no effect", f"{request} was told {error!r}, entry {known[1]} did it"
             )
 
     def trust(self, session: str, is_trusted: Callable[[], bool]) -> None:
@@ -191,7 +191,7 @@ class Timeline:
         """Check a read at `position`; `floor` was acknowledged before it began."""
         if position < floor:
             self._complain(
-                "reads miss nothing",
+                "no stale reads",
                 f"{node} served position {position}, {floor} was acknowledged before",
             )
         self.acknowledged = max(self.acknowledged, position)
@@ -303,7 +303,7 @@ class Timeline:
                 continue
             if request in self._refused:
                 self._complain(
-                    "refused means never",
+                    "a refusal has no effect",
                     f"{request} was told {self._refused[request]!r}, entry {index} does it",
                 )
             if isinstance(outcome, Queued):

@@ -306,7 +306,7 @@ class Host:
         except Exception as error:
             if self.flipped is None or type(error).__name__ not in CLEAN_REFUSALS:
                 raise Violation(
-                    "a node starts on what it wrote",
+                    "a node can restart",
                     f"{self.name}: {type(error).__name__}: {error}",
                 ) from error
             self.is_refused = True
@@ -345,7 +345,7 @@ class Host:
             return
         if not self.is_flip_at_end:
             raise Violation(
-                "rot is refused",
+                "corruption is detected",
                 f"{self.name} starts without what it had promised, though the bit that was flipped "
                 f"({flipped}) is of no last write",
             )
@@ -542,7 +542,7 @@ class Host:
         except Exception as error:
             world.observe(self)
             raise Violation(
-                "a round raises nothing", f"{self.name}: {type(error).__name__}: {error}"
+                "no exception in a round", f"{self.name}: {type(error).__name__}: {error}"
             ) from error
         world.observe(self)
         if self.replica is not None:
@@ -691,7 +691,7 @@ class Host:
         """Check that due tasks are done in the next round. A new leader may need this round."""
         before, self._overdue = self._overdue, self.world.builder.overdue(subject)
         if before is not None and self._overdue is not None:
-            raise Violation("what is due is done", f"{self.name} has not done {self._overdue}")
+            raise Violation("deadlines are processed", f"{self.name} has not done {self._overdue}")
 
     def _watch_spin(self) -> None:
         now_us = self.world.now_us

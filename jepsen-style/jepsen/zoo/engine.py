@@ -544,16 +544,14 @@ PLANTS: Final = (
         "a failed write or sync is ignored",
         "G1",
         _failed_sync_ignored,
-        Simulated(
-            frozenset({"a node starts on what it wrote", "durability"}), faults={"sick_disk": 20}
-        ),
+        Simulated(frozenset({"a node can restart", "durability"}), faults={"sick_disk": 20}),
     ),
     Plant(
         "g2-no-sync",
         "the journal is never synced",
         "G2",
         _journal_not_synced,
-        Simulated(frozenset({"a node starts on what it wrote", "durability"})),
+        Simulated(frozenset({"a node can restart", "durability"})),
         Real(_LOST, "locks", "power-all"),
     ),
     Plant(
@@ -575,7 +573,7 @@ PLANTS: Final = (
         "appends not normalised",
         "G4",
         _not_normalised,
-        Simulated(frozenset({"durability", "a round raises nothing"})),
+        Simulated(frozenset({"durability", "no exception in a round"})),
     ),
     Plant(
         "g4-claim",
@@ -610,7 +608,7 @@ PLANTS: Final = (
         "snapshots never synced (c10)",
         "G5",
         _snapshots_not_synced,
-        Simulated(frozenset({"a node starts on what it wrote"}), settings={"snapshot_entries": 10}),
+        Simulated(frozenset({"a node can restart"}), settings={"snapshot_entries": 10}),
     ),
     Plant(
         "g5-names",
@@ -618,7 +616,7 @@ PLANTS: Final = (
         "G5",
         _directory_not_synced,
         Simulated(
-            frozenset({"a node starts on what it wrote", "durability"}),
+            frozenset({"a node can restart", "durability"}),
             settings={"snapshot_entries": 10},
         ),
     ),
@@ -691,7 +689,7 @@ PLANTS: Final = (
         "reads not confirmed by a majority: stale",
         "G12",
         _reads_not_confirmed,
-        Simulated(frozenset({"reads miss nothing"}), "partitions"),
+        Simulated(frozenset({"no stale reads"}), "partitions"),
         Real(frozenset({"K1 linearizable locks"}), "locks", "client-sees-old-leader"),
     ),
     Plant(
@@ -766,7 +764,7 @@ PLANTS: Final = (
         "rot in the journal taken for a torn end",
         "journal",
         _rot_is_torn,
-        Simulated(frozenset({"rot is refused"}), nodes=5, faults={"flip_journal": 4}),
+        Simulated(frozenset({"corruption is detected"}), nodes=5, faults={"flip_journal": 4}),
     ),
     Plant(
         "snapshot-crc",
@@ -774,7 +772,7 @@ PLANTS: Final = (
         "snapshots",
         _snapshots_not_verified,
         Simulated(
-            frozenset({"a node starts on what it wrote", "equal states", "state machine safety"}),
+            frozenset({"a node can restart", "equal states", "state machine safety"}),
             faults={"flip": 40},
             settings={"snapshot_entries": 10},
         ),

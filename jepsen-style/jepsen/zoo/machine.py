@@ -189,7 +189,7 @@ def _own_way() -> Off:
     return together(replaced(snapshot_module, load=marked), replaced(Session, renew=odd))
 
 
-_ONCE = frozenset({"exactly once", "the machine raises nothing"})
+_ONCE = frozenset({"exactly once", "no exception in apply"})
 _SNAPSHOT = frozenset(
     {"state machine safety", "equal states", "snapshots lose nothing", "exactly once"}
 )
@@ -233,10 +233,10 @@ PLANTS: Final = (
         Simulated(
             frozenset(
                 {
-                    "a round raises nothing",
-                    "the machine raises nothing",
+                    "no exception in a round",
+                    "no exception in apply",
                     "tokens rise",
-                    "a node starts on what it wrote",
+                    "a node can restart",
                 }
             )
         ),
@@ -272,7 +272,7 @@ PLANTS: Final = (
         "what a session held is not freed in one step",
         "machine",
         _half_freed,
-        Simulated(frozenset({"locks", "a session takes all along"}), workload="multilocks"),
+        Simulated(frozenset({"locks", "no orphaned grants"}), workload="multilocks"),
         Real(
             frozenset({"K6 sessions", "K13 progress", "K15 hygiene"}), "multilocks", "client-pause"
         ),
@@ -282,7 +282,7 @@ PLANTS: Final = (
         "a close is confirmed before its last step",
         "machine",
         _closed_early,
-        Simulated(frozenset({"a session takes all along"}), "slow-ends", "mixed"),
+        Simulated(frozenset({"no orphaned grants"}), "slow-ends", "mixed"),
     ),
     Plant(
         "plant-ending-used",

@@ -182,7 +182,7 @@ PLANTS: Final = (
         "starts of a node not counted",
         "node",
         _boot_not_counted,
-        Simulated(frozenset({"refused means never", "works again after healing"})),
+        Simulated(frozenset({"a refusal has no effect", "works again after healing"})),
     ),
     Plant(
         "plant-clock",
@@ -196,7 +196,7 @@ PLANTS: Final = (
         "an idle leader writes no time entries",
         "node",
         _no_time_entries,
-        Simulated(frozenset({"what is due is done"}), "idle"),
+        Simulated(frozenset({"deadlines are processed"}), "idle"),
     ),
     Plant(
         "plant-clock-start",
@@ -218,14 +218,14 @@ PLANTS: Final = (
         "late is said to be never",
         "node",
         _late_is_never,
-        Simulated(frozenset({"refused means never"})),
+        Simulated(frozenset({"a refusal has no effect"})),
     ),
     Plant(
         "plant-reads",
         "followers answer reads from local state",
         "node",
         _local_reads,
-        Simulated(frozenset({"reads miss nothing"})),
+        Simulated(frozenset({"no stale reads"})),
         Real(frozenset({"K1 linearizable locks"}), "locks", "network"),
     ),
     Plant(
@@ -233,7 +233,7 @@ PLANTS: Final = (
         "a confirmed read does not wait for its position",
         "node",
         _reads_not_applied,
-        Simulated(frozenset({"reads miss nothing"}), "partitions"),
+        Simulated(frozenset({"no stale reads"}), "partitions"),
     ),
     Plant(
         "status-ready",

@@ -503,7 +503,7 @@ PLANTS: Final = (
         "locks",
         _dead_keep_a_lock,
         Simulated(
-            frozenset({"a session takes all along", "locks"}),
+            frozenset({"no orphaned grants", "locks"}),
             "mixed",
             "multilocks",
             seconds=_SECONDS,
@@ -545,7 +545,7 @@ PLANTS: Final = (
         "semaphores",
         _units_outlive,
         Simulated(
-            frozenset({"a session takes all along", "semaphores"}),
+            frozenset({"no orphaned grants", "semaphores"}),
             "mixed",
             "semaphores",
             seconds=_SECONDS,
@@ -564,7 +564,7 @@ PLANTS: Final = (
         "barriers",
         _dead_member_stays,
         Simulated(
-            frozenset({"a session takes all along", "barriers"}),
+            frozenset({"no orphaned grants", "barriers"}),
             "mixed",
             "barriers",
             seconds=_SECONDS,
@@ -638,7 +638,7 @@ PLANTS: Final = (
         "cancelled and delivered, both",
         "jobs",
         _reserved_cancelled,
-        Simulated(frozenset({"a cancelled job is nobody's"}), "mixed", "jobs", seconds=_SECONDS),
+        Simulated(frozenset({"no worker after a cancel"}), "mixed", "jobs", seconds=_SECONDS),
         Real(frozenset({"K7 jobs", "K1 linearizable jobs"}), "jobs", "none", 8.0),
     ),
     Plant(
@@ -683,7 +683,7 @@ PLANTS: Final = (
         "two jobs of one key",
         "jobs",
         _keys_of_jobs_ignored,
-        Simulated(frozenset({"a key lives once"}), "mixed", "jobs", seconds=_SECONDS),
+        Simulated(frozenset({"one job per key"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(
         "jobs-orphan",
@@ -720,7 +720,7 @@ PLANTS: Final = (
         "tasks",
         _dead_keep_tasks,
         Simulated(
-            frozenset({"tasks", "the machine raises nothing"}), "mixed", "tasks", seconds=_SECONDS
+            frozenset({"tasks", "no exception in apply"}), "mixed", "tasks", seconds=_SECONDS
         ),
     ),
     Plant(

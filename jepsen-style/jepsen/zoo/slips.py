@@ -18,7 +18,7 @@ from coterie.replication.snapshots import SnapshotReceiver, SnapshotStore
 from jepsen.zoo.species import Plant, Simulated, edited
 
 AHEAD: Final = "cluster time is not ahead"
-DUE: Final = "what is due is done"
+DUE: Final = "deadlines are processed"
 TRUSTED: Final = "a lease ends before its session"
 
 
@@ -57,7 +57,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-late",
-        "what is due is done half a second later",
+        "deadlines are processed half a second later",
         Node,
         "_is_due",
         ("deadline_ms <= self", "deadline_ms + 500 <= self"),
@@ -69,7 +69,7 @@ PLANTS: Final = (
         SnapshotReceiver,
         "finish",
         ("file.sync()", "pass"),
-        "a node starts on what it wrote",
+        "a node can restart",
     ),
     _slip(
         "slip-removed-first",
@@ -81,7 +81,7 @@ PLANTS: Final = (
             "self._latest = snapshot; self._remove_old(); self._disk.rename(temporary, name)",
         ),
         "durability",
-        "a node starts on what it wrote",
+        "a node can restart",
     ),
     _slip(
         "slip-segment",
@@ -89,7 +89,7 @@ PLANTS: Final = (
         Journal,
         "_remove_old_segments",
         ("segments[0][1] < self._first_kept", "segments[0][1] <= self._first_kept"),
-        "a node starts on what it wrote",
+        "a node can restart",
     ),
     _slip(
         "slip-last-sent",

@@ -47,7 +47,7 @@ class BarrierBook(Book):
                 self.complain("barriers", f"{name} began with {began.count(name)} at {entry.index}")
         for name, inside in self._inside.items():
             for session in inside.keys() & entry.gone:
-                self.complain("a session takes all along", f"{session} is inside {name}")
+                self.complain("no orphaned grants", f"{session} is inside {name}")
         for f in entry.fresh:
             if isinstance(f.outcome, BarrierLeft) and f.outcome.remaining == 0:
                 self.count("rounds left")

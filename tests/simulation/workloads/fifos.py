@@ -82,7 +82,7 @@ class FifoBook(Book):
         if isinstance(outcome, TurnAccepted):
             self._told.add(outcome.token)
             if outcome.token in self._taken_back:
-                self.complain("a turn stays with who heard of it", f"{outcome} was taken back")
+                self.complain("a received turn is kept", f"{outcome} was taken back")
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other queues."""
@@ -126,7 +126,7 @@ class FifoBook(Book):
         if event.what == "unheard":
             self._taken_back.add(turn.token)
             if turn.token in self._told:
-                self.complain("a turn stays with who heard of it", f"{event} at {entry.index}")
+                self.complain("a received turn is kept", f"{event} at {entry.index}")
             return
         if event.what == "accepted":
             if turn.state == "accepted":

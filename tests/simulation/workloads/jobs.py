@@ -152,7 +152,7 @@ class JobBook(Book):
             self.complain("jobs", f"{outcome} at {entry.index}: the id was given before")
         for number, job in self._live.items():
             if command.key is not None and (job.tube, job.key) == (command.tube, command.key):
-                self.complain("a key lives once", f"{outcome} at {entry.index} beside job {number}")
+                self.complain("one job per key", f"{outcome} at {entry.index} beside job {number}")
         due_ms, date_ms = _times(entry, command)
         self._live[outcome.job] = Live(command.tube, command.key, command.ttr_ms, due_ms, date_ms)
         self.count("put")
@@ -182,11 +182,11 @@ class JobBook(Book):
             if job is None:
                 self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
             elif job.held is not None and job.held.session not in entry.gone:
-                self.complain("a cancelled job is nobody's", f"{where} while {job.held} has it")
+                self.complain("no worker after a cancel", f"{where} while {job.held} has it")
             self._end(outcome.job, "cancelled")
         elif outcome.state == "reserved":
             if job is None or (job.held or job.lost) is None:
-                self.complain("a cancelled job is nobody's", f"{where}: nobody has it")
+                self.complain("no worker after a cancel", f"{where}: nobody has it")
             self.count("too late to cancel")
         elif job is not None:
             self.complain("exactly one end of a job", f"{where}: it is there")
@@ -271,7 +271,7 @@ class JobBook(Book):
                 self.complain("no job late", f"job {number}: machine {found}, book {job}")
         for tube in listed(views, machine.now_ms):
             if tube.waiting and tube.ready and not tube.resumes_in_ms:
-                self.complain("nobody waits for nothing", f"{tube}")
+                self.complain("no stuck waiter", f"{tube}")
 
 
 def _times(entry: Entry, command: PutJob | ReleaseJob) -> tuple[int, int | None]:

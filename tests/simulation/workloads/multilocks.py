@@ -56,7 +56,7 @@ class MultiLockBook(Book):
         for name, held in self._held.items():
             for session in held.values():
                 if session in entry.gone:
-                    self.complain("a session takes all along", f"{name} is held at {entry.index}")
+                    self.complain("no orphaned grants", f"{name} is held at {entry.index}")
         self.check(entry.machine)
 
     def _hear(

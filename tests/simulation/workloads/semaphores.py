@@ -62,7 +62,7 @@ class SemaphoreBook(Book):
         for name, held in self._held.items():
             for token, (session, _) in held.items():
                 if session in entry.gone:
-                    self.complain("a session takes all along", f"{name} under {token} is held")
+                    self.complain("no orphaned grants", f"{name} under {token} is held")
         self.check(entry.machine)
 
     def _hear(

@@ -76,7 +76,7 @@ class TicketBook(Book):
         self._queue(entry)
         for key, (session, _) in [*self._issued.items(), *self._claimed.items()]:
             if session in entry.gone:
-                self.complain("a session takes all along", f"{key} is still of {session}")
+                self.complain("no orphaned grants", f"{key} is still of {session}")
         self.check(entry.machine)
 
     def _hear(
