@@ -139,6 +139,7 @@ async def call(
     key: str = "",
     /,
     *,
+    at: str | None = None,
     retry_s: float = 0.0,
     patience_s: float = PATIENCE_S,
     request_id: str | None = None,
@@ -152,7 +153,7 @@ async def call(
         client: the client that sends it.
         f: name of the operation.
         key: name of the object.
-        retry_s, patience_s: see `Client.do`.
+        at, retry_s, patience_s: see `Client.do`.
         request_id: the Idempotency-Key; by default a new one, if the operation needs one.
         headers: further header fields.
         shown: further values for the history.
@@ -166,6 +167,7 @@ async def call(
         key,
         {**fields, **(shown or {})},
         ask,
+        at=at,
         retry_s=retry_s,
         patience_s=patience_s,
         untold=_UNTOLD.get(f, ()),

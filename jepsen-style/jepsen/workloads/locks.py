@@ -1,7 +1,7 @@
 """A few contended locks, acquired with and without waiting, exclusively and shared, one and several
 at a time.
 
-A client without a response ends its session, because it does not know what it holds.
+A client without a response ends its session, because it does not know which locks it holds.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ TTLS_MS = (1_500, 3_000, 6_000)
 
 
 class Locks(Acting):
-    """Clients of a few exclusive locks, and one that reads them."""
+    """Clients of a few exclusive locks, and a reader for each node."""
 
     name = "locks"
     count = 3
@@ -42,7 +42,8 @@ class Locks(Acting):
             seat = self.seat(client, client.rng.choice(TTLS_MS))
             yield self._hold(client, seat, retry_s)
             yield seat.keep()
-        yield self._look(links.client(0, f"{self.name}/look"))
+        for number in range(len(links.arena.nodes)):
+            yield self._look(links.client(number, f"{self.name}/look/{number}"), number)
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
@@ -88,6 +89,9 @@ class Locks(Acting):
             client, "lock.release", name, retry_s=retry_s, session=session, token=token
         )
         await seat.learn(released)
+        if released.is_ok and rng.random() < 0.3:
+            # A second release has an outdated token, and must not affect the next holder.
+            await call(client, "lock.release", name, session=session, token=token)
 
     async def _hold_several(
         self, client: Client, seat: KeptSession, session: str, retry_s: float
@@ -108,6 +112,10 @@ class Locks(Acting):
             await seat.learn(reply)
             return
         await self.goes_on(client)
+        if rng.random() < 0.1:
+            # The end of the session must release all its locks in one step.
+            await seat.give_up()
+            return
         held = [{"name": lock["name"], "token": lock["token"]} for lock in reply.body["locks"]]
         released = await call(
             client, "lock.release_many", retry_s=retry_s, session=session, locks=held
@@ -117,10 +125,17 @@ class Locks(Acting):
     def _mode(self, client: Client) -> str:
         return "shared" if client.rng.random() < self.shared else "exclusive"
 
-    async def _look(self, client: Client) -> None:
-        names = self._names(client.arena)
+    async def _look(self, client: Client, number: int) -> None:
+        """Read all locks at one node, again and again.
+
+        An isolated leader steps down a fraction of a second after the others have elected a new
+        one. A reader that changes nodes would miss this time, while it waits for another node.
+        """
+        arena = client.arena
         while await self.goes_on(client):
-            await call(client, "lock.read", client.rng.choice(names))
+            node = arena.nodes[number % len(arena.nodes)]
+            for name in self._names(arena):
+                await call(client, "lock.read", name, at=node)
 
     async def _read_all(self, client: Client) -> None:
         for name in self._names(client.arena):

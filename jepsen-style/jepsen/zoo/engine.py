@@ -690,7 +690,7 @@ PLANTS: Final = (
         "G12",
         _reads_not_confirmed,
         Simulated(frozenset({"no stale reads"}), "partitions"),
-        Real(frozenset({"K1 linearizable locks"}), "locks", "client-sees-old-leader"),
+        Real(frozenset({"K1 linearizable locks"}), "locks", "leader-alone"),
     ),
     Plant(
         "g13-stock",

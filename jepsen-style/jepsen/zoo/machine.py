@@ -273,9 +273,7 @@ PLANTS: Final = (
         "machine",
         _half_freed,
         Simulated(frozenset({"locks", "no orphaned grants"}), workload="multilocks"),
-        Real(
-            frozenset({"K6 sessions", "K13 progress", "K15 hygiene"}), "multilocks", "client-pause"
-        ),
+        Real(frozenset({"K6 sessions", "K13 progress", "K15 hygiene"}), "multilocks", "none", 8.0),
     ),
     Plant(
         "plant-closed-early",

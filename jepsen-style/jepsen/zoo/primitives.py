@@ -467,7 +467,7 @@ PLANTS: Final = (
         "locks",
         _release_unchecked,
         Simulated(frozenset({"locks", "mutual exclusion"})),
-        Real(frozenset({"K2 mutual exclusion", "K1 linearizable locks"}), "locks", "network"),
+        Real(frozenset({"K2 mutual exclusion", "K1 linearizable locks"}), "locks", "none", 8.0),
     ),
     Plant(
         "locks-overtaken",
