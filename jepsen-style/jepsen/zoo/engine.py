@@ -12,9 +12,10 @@ import sys
 import zlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from typing import Any, Final
 from unittest import mock
+
+from msgspec.structs import replace
 
 from coterie.replication import disk as disk_module
 from coterie.replication import engine as engine_module
