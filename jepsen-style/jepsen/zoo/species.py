@@ -84,11 +84,32 @@ class Plant:
 
 @contextlib.contextmanager
 def replaced(owner: Any, **attributes: Any) -> Iterator[None]:
-    """Replace attributes of a class or module; they must exist."""
+    """Replace attributes of a class or module.
+
+    Raises:
+        AttributeError: an attribute does not exist.
+        TypeError: a replacement does not accept the arguments of the original.
+    """
     with ExitStack() as stack:
         for name, value in attributes.items():
+            _check_replacement(f"{owner.__name__}.{name}", getattr(owner, name), value)
             stack.enter_context(mock.patch.object(owner, name, value))
         yield
+
+
+def _check_replacement(name: str, original: Any, replacement: Any) -> None:
+    """Refuse a function that its callers cannot call: the crash would look like a detected bug."""
+    if not inspect.isfunction(replacement):
+        return
+    if not callable(original):
+        raise TypeError(f"{name} is not a function")
+    parameters = inspect.signature(original).parameters.values()
+    positional = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
+    keywords = {one.name: None for one in parameters if one.kind is one.KEYWORD_ONLY}
+    try:
+        inspect.signature(replacement).bind(*positional, **keywords)
+    except TypeError as error:
+        raise TypeError(f"the replacement of {name} has other parameters: {error}") from None
 
 
 @contextlib.contextmanager
