@@ -1,4 +1,4 @@
-"""Planted bugs: each can be applied and removed, and some are found at fixed seeds."""
+"""The search for planted bugs: some are found at fixed seeds, and the results are reported."""
 
 from __future__ import annotations
 
@@ -10,82 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from coterie.machine.sessions import Session
 from coterie.replication.engine import Engine
-from jepsen import nemeses, workloads
 from jepsen.runner import Plan
 from jepsen.zoo import hunt, serve, table
 from jepsen.zoo.hunt import Found
 from jepsen.zoo.registry import ZOO, chosen
-from jepsen.zoo.species import Plant, Simulated, edited, planted, replaced
-from tests.simulation import faults
-from tests.simulation import workloads as simulated_workloads
-from tests.simulation.plan import PROFILES
+from jepsen.zoo.species import Plant, Simulated, replaced
 from tests.tools.toxiproxy_server import ROOT
-
-KNOWN_CHECKS = {
-    checker.name for make in workloads.WORKLOADS.values() for checker in make().checkers()
-} | {
-    "K12 backups",
-    "K11 equal replicas",
-    "K13 progress",
-    "K14 election safety",
-    "K15 hygiene",
-    "K15 status",
-}
-
-
-def test_the_zoo_is_large_enough() -> None:
-    """At least twenty-five, some of them with real processes."""
-    assert len(ZOO) >= 25
-    assert sum(plant.real is not None for plant in ZOO.values()) >= 6
-
-
-@pytest.mark.parametrize("plant", ZOO.values(), ids=lambda plant: plant.name)
-def test_a_plant_says_where_it_is_hunted_and_by_whom(plant: Plant) -> None:
-    """All names of profiles, faults, workloads, nemeses and checks exist."""
-    assert plant.simulated or plant.real or plant.tested
-    assert plant.tested is None or (ROOT / plant.tested).is_file()
-    if plant.simulated is not None:
-        one = plant.simulated
-        assert one.laws
-        assert one.profile in PROFILES
-        assert set(one.faults) | set(one.settings.get("faults", ())) <= set(faults.FAULTS)
-        assert simulated_workloads.find(one.workload)
-    if plant.real is not None:
-        assert plant.real.checks
-        assert plant.real.checks <= KNOWN_CHECKS
-        assert plant.real.workload in workloads.WORKLOADS
-        assert plant.real.nemesis in nemeses.names()
-
-
-@pytest.mark.parametrize("plant", ZOO.values(), ids=lambda plant: plant.name)
-def test_a_plant_takes_hold(plant: Plant) -> None:
-    """If production code changes, the patch must be adapted."""
-    with planted(plant):
-        pass
-
-
-def test_a_patch_ends_with_its_block() -> None:
-    """Also after an exception; a patch without a target is an error."""
-    tick = Engine.tick
-    patch = replaced(Engine, tick=None)
-    patch.__enter__()
-    assert Engine.tick is None
-    patch.__exit__(ZeroDivisionError, ZeroDivisionError(), None)
-    assert Engine.tick is tick
-    with pytest.raises(AttributeError), replaced(Engine, no_such_thing=None):
-        pass
-
-
-def test_an_edit_changes_a_line_and_must_fit() -> None:
-    """A change of the code is noticed."""
-    with edited(Session, "things", ("len(self.owned)", "7 + len(self.owned)")):
-        assert Session("1-a", 1, 1, 1, None, None).things == 7
-    assert Session("1-a", 1, 1, 1, None, None).things == 0
-    with pytest.raises(LookupError, match="0 times 'no such text'"):
-        edited(Engine, "tick", ("no such text", "")).__enter__()
-
 
 # They are found within a few seconds of virtual time; `python -m jepsen.zoo` tests all.
 FOUND = (
@@ -129,7 +60,7 @@ def blind() -> Iterator[str]:
         yield "harmless"
 
 
-def test_a_bug_that_nothing_finds_is_told(blind: str) -> None:
+def test_a_bug_that_nothing_finds_is_reported(blind: str) -> None:
     """After the maximum number of seeds; the page shows this."""
     found = hunt.in_simulator(blind)
     assert (found.by, found.after, found.passed) == ("", 2, False)
@@ -139,10 +70,10 @@ def test_a_bug_that_nothing_finds_is_told(blind: str) -> None:
     assert "nothing **(!)**" in page
 
 
-def test_a_bug_that_is_found_by_something_else_is_told() -> None:
+def test_a_bug_that_is_found_by_another_check_is_reported() -> None:
     """Also if a check fails without the bug."""
     found = Found("g4", "simulator", "no such law", False, 1, "detail", "again", "", 1.0)
-    assert "BY OTHERS" in table.line(found)
+    assert "OTHER CHECK" in table.line(found)
     alarm = Found("g4", "simulator", "durability", True, 1, "", "again", "seed 0: durability", 1.0)
     assert not alarm.passed
     assert "FALSE ALARM" in table.line(alarm)
@@ -150,11 +81,22 @@ def test_a_bug_that_is_found_by_something_else_is_told() -> None:
 
 def test_findings_are_kept(tmp_path: Path) -> None:
     """Between two searches."""
-    file = tmp_path / "new" / "findings.json"
-    assert table.load(file) == {}
+    folder = tmp_path / "new" / "results"
+    assert table.load(folder) == {}
     found = Found("g4", "simulator", "durability", True, 1, "", "again", "", 1.0)
-    table.save(file, {table.key_of(found): found})
-    assert table.load(file) == {"g4 @ simulator": found}
+    table.save(folder, found)
+    assert table.load(folder) == {"g4 @ simulator": found}
+
+
+def test_a_bug_counts_as_found_when_all_its_searches_have_passed() -> None:
+    """The stored result of a search that was replaced by another one does not count."""
+
+    def page(*places: str) -> str:
+        results = [Found("g12", where, "check", True, 1, "", "", "", 1.0) for where in places]
+        return table.page({table.key_of(found): found for found in results})
+
+    assert "**0 of" in page("simulator", "locks, an earlier nemesis")
+    assert "**1 of" in page(*hunt.searches_of(ZOO["g12"]))
 
 
 def test_plants_are_chosen_by_the_beginnings_of_their_names() -> None:

@@ -1,5 +1,8 @@
 """`python -m jepsen.zoo`: search for every planted bug, and report which check found it.
 
+Every result is stored at once. The search can therefore run in parts (`--only`, `--where`), also in
+several processes, and `--resume` continues it. `--write` uses all stored results.
+
 Exit code: 0 the expected check found each bug, and no check failed without a bug; 1 otherwise; 2
 the search could not be completed.
 """
@@ -46,28 +49,32 @@ def main() -> int:
                 f"{plant.name:<22} {plant.layer:<10} {plant.what}  [{'; '.join(filter(None, places))}]"
             )
         return 0
-    kept = options.out / "findings.json"
-    findings = table.load(kept)
+    kept = options.out / "results"
+    earlier = table.load(kept).values() if options.resume else ()
+    passed = {(found.name, found.where) for found in earlier if found.passed}
     new: list[Found] = []
 
     def take(found: Found) -> None:
         new.append(found)
-        findings[table.key_of(found)] = found
-        table.save(kept, findings)
+        table.save(kept, found)
         print(table.line(found), flush=True)
 
+    def is_due(plant: Plant, where: str) -> bool:
+        return where in hunt.searches_of(plant) and (plant.name, where) not in passed
+
     if options.where != "real":
-        _simulate([plant for plant in plants if plant.simulated], options, take)
+        _simulate([plant for plant in plants if is_due(plant, "simulator")], options, take)
         for plant in plants:
-            if plant.tested:
+            if is_due(plant, "tests"):
                 take(hunt.by_tests(plant.name))
     if options.where != "simulator":
-        code = _run([plant for plant in plants if plant.real], options, take)
+        real = [plant for plant in plants if is_due(plant, hunt.place_of(plant, real=True))]
+        code = _run(real, options, take)
         if code:
             return code
     if options.write:
-        PAGE.write_text(table.page(findings), encoding="utf-8")
-        print(f"{PAGE.relative_to(ROOT)} is written")
+        PAGE.write_text(table.page(table.load(kept)), encoding="utf-8")
+        print(f"wrote {PAGE.relative_to(ROOT)}")
     failed = [found for found in new if not found.passed]
     print(f"{len(new)} searches, {len(failed)} with an unexpected result")
     return 1 if failed else 0
@@ -79,12 +86,18 @@ def _options() -> argparse.Namespace:
         description=("Plant bugs, and test whether the checks find them."),
     )
     add = parser.add_argument
-    add("--only", metavar="A,B", help="only bugs whose names start with this")
-    add("--where", choices=("simulator", "real", "both"), default="both")
+    add("--only", metavar="A,B", help="only bugs whose names start with one of these")
+    add(
+        "--where",
+        choices=("simulator", "real", "both"),
+        default="both",
+        help="search in the simulator and in unit tests, with real processes, or both",
+    )
+    add("--resume", action="store_true", help="skip searches whose stored result is as expected")
     add("--jobs", type=int, default=2, help="number of processes for the simulator")
     add("--budget", type=int, help="number of seeds or runs, instead of each bug's own")
     add("--out", type=Path, default=OUT, metavar="FOLDER", help="folder for results and runs")
-    add("--write", action="store_true", help="write ZOO.md from all results so far")
+    add("--write", action="store_true", help="write ZOO.md from all stored results")
     add("--list", action="store_true", help="list the planted bugs")
     return parser.parse_args()
 

@@ -7,6 +7,7 @@ same seeds must pass without the bug, because a check that always fails would fi
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import importlib
 import logging
 import os
@@ -28,6 +29,9 @@ from jepsen.zoo.species import Plant, Real, Simulated, planted
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 
+_CONTROLS: Final[dict[tuple[str, int], str]] = {}
+"""Results of simulations without a bug, by search and seed. Many bugs have the same search."""
+
 
 class Found(msgspec.Struct, frozen=True):
     """The result of a search.
@@ -37,7 +41,7 @@ class Found(msgspec.Struct, frozen=True):
         by: the check that failed first; empty if none did.
         right: it is one of the checks that the bug names.
         after: number of seeds or runs, including the last one; the maximum if nothing was found.
-        detail: the shortened message of the check.
+        detail: the shortened message of the check, or the reason why a run was not completed.
         replay: the command that repeats it.
         false_alarm: the check that failed without the bug; should be empty.
         spent: virtual seconds of all seeds, or real seconds under faults.
@@ -70,6 +74,12 @@ def place_of(plant: Plant, *, real: bool) -> str:
     return "" if plant.simulated is None else f"simulator, {plant.simulated.profile}"
 
 
+def searches_of(plant: Plant) -> list[str]:
+    """Return the searches for a bug, as they are named in `Found.where`."""
+    places = [plant.simulated and "simulator", plant.tested and "tests", place_of(plant, real=True)]
+    return [place for place in places if place]
+
+
 def in_simulator(name: str, *, budget: int | None = None) -> Found:
     """Search for one bug in the simulator.
 
@@ -84,33 +94,45 @@ def in_simulator(name: str, *, budget: int | None = None) -> Found:
 
 
 def _hunted(name: str, plant: Plant, hunt: Simulated, budget: int) -> Found:
-    """Run one seed after another until the bug is found, and the same seeds without it."""
-    spent, after = 0.0, 0
+    """Run one seed after another until an expected check fails, and the same seeds without the bug.
+
+    A bug can violate several invariants, and a run ends at the first violation. The search therefore
+    continues after an unexpected one, which is reported only if no expected one follows.
+    """
+    spent = 0.0
+    failure: tuple[int, Any] | None = None
     for seed in range(budget):
         result = simulated(hunt, seed, plant)
-        after += 1
         spent += result.virtual_us / 1e6
         if result.invariant is not None:
+            failure = seed, result
+        if result.invariant in hunt.laws:
             break
-    else:
-        return Found(name, "simulator", "", False, after, "", replay(plant, 0), "", spent)
-    false_alarm = ""
-    for clean in range(seed + 1):
-        without = simulated(hunt, clean, None)
-        if without.invariant is not None:
-            false_alarm = f"seed {clean}: {without.invariant}: {without.detail}"[:300]
-            break
+    if failure is None:
+        return Found(name, "simulator", "", False, budget, "", replay(plant, 0), "", spent)
+    seed, result = failure
+    false_alarm = next(filter(None, (_control(hunt, clean) for clean in range(seed + 1))), "")
     return Found(
         name,
         "simulator",
         result.invariant,
         result.invariant in hunt.laws,
-        after,
+        seed + 1,
         result.detail[:300],
         replay(plant, seed),
         false_alarm,
         spent,
     )
+
+
+def _control(hunt: Simulated, seed: int) -> str:
+    """Run a seed without a bug; return its violation, or an empty string."""
+    key = repr(dataclasses.replace(hunt, laws=frozenset(), budget=0)), seed
+    if key not in _CONTROLS:
+        result = simulated(hunt, seed, None)
+        failure = f"seed {seed}: {result.invariant}: {result.detail}"
+        _CONTROLS[key] = "" if result.invariant is None else failure[:300]
+    return _CONTROLS[key]
 
 
 def by_tests(name: str, *, control: bool = True) -> Found:
@@ -210,18 +232,19 @@ async def on_processes(
     most = budget or hunt.budget
     where = f"{hunt.workload}, {hunt.nemesis}"
     wrong: list[Verdict] = []
-    first = ""
+    first = trouble = ""
     for seed in range(most):
         outcome = await runner.run(
             plan_of(hunt, seed, out, serve.system_of(name)), tools, say=_nothing
         )
         first = first or outcome.plan.replay
+        trouble = trouble or outcome.trouble
         wrong = [verdict for verdict in outcome.verdicts if verdict.valid is False]
         if wrong:
             break
     else:
         spent = most * hunt.seconds
-        return Found(name, where, "", False, most, "", first, "", spent)
+        return Found(name, where, "", False, most, trouble[:300], first, "", spent)
     # Show the expected check first; others may also fail.
     wrong.sort(key=lambda verdict: verdict.check not in hunt.checks)
     false_alarm = ""
@@ -229,7 +252,8 @@ async def on_processes(
         key = (hunt.workload, hunt.nemesis, clean, hunt.seconds)
         if key not in calm:
             without = await runner.run(plan_of(hunt, clean, out, COTERIE), tools, say=_nothing)
-            calm[key] = "; ".join(
+            # A run that was not completed does not show that the checks pass without the bug.
+            calm[key] = without.trouble or "; ".join(
                 f"{verdict.check}: {verdict.summary}"
                 for verdict in without.verdicts
                 if verdict.valid is False
