@@ -181,16 +181,20 @@ def _options() -> argparse.Namespace:
         ),
     )
     add = parser.add_argument
-    add("--workload", default="mixed", metavar="W", help="one, several separated by commas, or all")
+    add("--workload", default="mixed", metavar="W", help="workloads, separated by commas, or all")
     add(
         "--nemesis",
         default="mixed",
         metavar="N",
-        help=("one, or several separated by commas (--list)"),
+        help=("nemeses, separated by commas; see --list"),
     )
     add("--seed", type=int, default=0)
-    add("--seeds", metavar="A:B", help="a range of seeds, without B")
-    add("--minutes", type=float, help="minutes under faults, in total (3; for each run of a soak)")
+    add("--seeds", metavar="A:B", help="the seeds from A to B - 1")
+    add(
+        "--minutes",
+        type=float,
+        help="minutes under faults: in total (default: 3), or of each run with --soak",
+    )
     add("--nodes", type=int, choices=(3, 5), default=3)
     add("--slots", type=int, default=4, help="number of client slots, each with its own links")
     add(
@@ -202,11 +206,21 @@ def _options() -> argparse.Namespace:
     )
     add("--jobs", type=int, default=1, metavar="N", help="number of parallel runs")
     add("--out", type=Path, default=STORE, metavar="FOLDER")
-    add("--smoke", action="store_true", help="a fixed selection of short runs")
-    add("--soak", type=float, default=0.0, metavar="HOURS", help="one seed after another")
-    add("--stock", action="store_true", help="unmodified PySyncObj; workloads: " + ", ".join(STOCK))
-    add("--plant", metavar="NAME", help="a planted bug of the zoo in every node")
-    add("--list", action="store_true", help="list all workloads, nemeses and planted bugs")
+    add("--smoke", action="store_true", help="run a fixed selection of short tests")
+    add(
+        "--soak",
+        type=float,
+        default=0.0,
+        metavar="HOURS",
+        help="run one seed after another for this time",
+    )
+    add(
+        "--stock",
+        action="store_true",
+        help="test unmodified PySyncObj; workloads: " + ", ".join(STOCK),
+    )
+    add("--plant", metavar="NAME", help="plant this bug of the zoo in every node")
+    add("--list", action="store_true", help="list all workloads and nemeses")
     return parser.parse_args()
 
 

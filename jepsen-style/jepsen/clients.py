@@ -1,7 +1,7 @@
 """Clients that record their requests and responses.
 
 A client only classifies a response: the request was executed (ok), certainly not executed (fail),
-or this is unknown (info). The workload decides what is sent, when and to which node.
+or this is unknown (info). The workload chooses the requests, their times and their nodes.
 
 In the history, a client is a process: it performs one operation at a time, and gets a new number
 after an operation that ended as info. Several clients can share a slot, and its connections to each
@@ -173,7 +173,7 @@ class Links:
                 index = response.headers.get("Coterie-Index", "")
                 return meaning(response.status, raw, node, index)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-            # There was no connection, so nothing was sent.
+            # The connection failed, so nothing was sent.
             return Reply(Type.FAIL, error="unreachable", node=node)
         except TimeoutError:
             return Reply(Type.INFO, error="late", node=node)
@@ -372,8 +372,8 @@ class Client:
 
 
 def is_unsettled(reply: Reply) -> bool:
-    """Return whether another attempt may have another result: there was no response, or an error of
-    the node.
+    """Return whether another attempt may have another result: the response is missing, or is an
+    error of the node.
     """
     if reply.outcome is Type.OK:
         return False

@@ -338,7 +338,7 @@ class Result(msgspec.Struct):
     def __str__(self) -> str:
         models_told = ", ".join(f"{count} {name}" for name, count in sorted(self.by_model.items()))
         return (
-            f"{self.histories} histories ({models_told}; {self.spoilt} spoilt, {self.illegal} "
+            f"{self.histories} histories ({models_told}; {self.spoilt} corrupted, {self.illegal} "
             f"invalid): {len(self.differing)} different results, {len(self.wronged)} valid ones "
             f"called invalid; this package {self.ours_s:.1f} s, Porcupine {self.theirs_s:.1f} s"
         )

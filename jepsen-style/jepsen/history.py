@@ -61,7 +61,7 @@ class Operation(msgspec.Struct, frozen=True):
 
     Attributes:
         end: None while it is open: the run ended before, or the outcome is unknown (`info`).
-        outcome: INVOKE if there was no completion; treat it as INFO.
+        outcome: INVOKE without a completion; treat it as INFO.
         result: value of the ok, otherwise None.
     """
 

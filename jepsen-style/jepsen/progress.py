@@ -2,7 +2,7 @@
 machine.
 
 Under load, everything can take tens of times longer, so a fixed time limit would fail because of
-the load alone. Here, a test fails if there was no progress for a given time.
+the load alone. Here, a test fails after a given time without progress.
 
 Progress must be finite: a started process, a log position or a number of grants that was not
 reached before. Elections, refusals and repeated requests do not count, so clients and candidates
@@ -61,10 +61,10 @@ async def until(
 
     Args:
         what: description for the error message.
-        still_s: fail if there was no progress for this time.
+        still_s: fail after this time without progress.
         moved: the counter of progress.
     Raises:
-        AssertionError: there was no progress. Exceptions of the condition are passed on.
+        AssertionError: progress has stopped. Exceptions of the condition are passed on.
     """
 
     async def look() -> T:

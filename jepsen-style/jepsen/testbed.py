@@ -1,6 +1,6 @@
 """A cluster of real processes with a toxiproxy link on every connection, for causing faults.
 
-A nemesis decides which faults occur, and checkers decide what is correct.
+A nemesis decides which faults occur, and checkers verify the results.
 
 Every connection from one node to another has its own link, because each node opens its own
 connection to each peer. The address of the link is used for connecting, and does not affect the
@@ -507,7 +507,7 @@ class Testbed(LocalCluster):
         return bool(self._poisoned) or time.monotonic_ns() < self._late_until_ns
 
     async def is_ready(self, name: str) -> bool | None:
-        """Return the status of a node's `/readyz`; None if there is no valid response."""
+        """Return the status of a node's `/readyz`; None without a valid response."""
         assert self._http is not None, "the testbed is not open"
         try:
             async with self._http.get(f"{self.members[name].url}/readyz") as response:
@@ -586,11 +586,11 @@ class Testbed(LocalCluster):
         """Wait until every node is ready with the same leader.
 
         Args:
-            still_s: fail if there was no progress for this time.
+            still_s: fail after this time without progress.
         Returns:
             the time in seconds.
         Raises:
-            AssertionError: there was no progress.
+            AssertionError: the cluster made no progress.
         """
         began_s = time.monotonic()
 
@@ -616,7 +616,7 @@ class Testbed(LocalCluster):
         Returns:
             the report of each node at this position.
         Raises:
-            AssertionError: there was no progress.
+            AssertionError: the cluster made no progress.
         """
 
         async def level() -> dict[str, View] | None:
@@ -821,14 +821,14 @@ async def opened(
                 bed.prepare()
                 await bed.start()
                 await bed.until_served()
-                # They belong to it first, so that every node has its own link to each other one.
+                # Spare nodes are members at first, so that every node has its own link to each other one.
                 for name in bed.names[nodes:]:
                     await bed.change_members("remove", name)
                     await bed.kill9(name, children=True)
                     bed.outside.add(name)
                 yield bed
         finally:
-            # Journals reserve space, so many clusters would fill a small disk.
+            # Journals reserve space: the data of many clusters would fill a small disk.
             shutil.rmtree(bed.folder, ignore_errors=True)
             shutil.rmtree(folder / "disks", ignore_errors=True)
             server.clear()

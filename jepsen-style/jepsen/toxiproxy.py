@@ -230,7 +230,7 @@ def _answers(process: subprocess.Popen[str], port: int) -> bool:
             with socket.create_connection((HOST, port), timeout=1.0):
                 return process.poll() is None
         except OSError:
-            # There is no notification, so poll the port.
+            # The server does not signal that it is ready, so poll the port.
             time.sleep(0.01)
     return False
 

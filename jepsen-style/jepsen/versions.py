@@ -12,7 +12,7 @@ from pathlib import Path
 import coterie
 
 Change = tuple[str, str, str]
-"""File, text, and what replaces it."""
+"""A file, a text in it, and its replacement."""
 
 LATER: tuple[Change, ...] = (
     ("api/levels.py", "\nLEVEL = 2\n", "\nLEVEL = 3\n"),

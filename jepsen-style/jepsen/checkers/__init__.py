@@ -38,7 +38,7 @@ checkers allow for the largest difference and mention it in their notes.
 
 The checkers (created without arguments; tolerances are keyword arguments):
 
-| row | module | classes |
+| check | module | classes |
 |---|---|---|
 | K1 | `linear` | `LinearLocks`, `LinearSemaphores`, `LinearJobs` |
 | K2 | `locks` | `MutualExclusion`, `Tokens` |

@@ -4,7 +4,7 @@ Applies to every `f`. Operations whose invoke has the same `request_id` are atte
 a `request_id` is never used for another `f`, `key` or body.
 
 - all responses of executed requests are equal in every member (except `attempts` and `index`);
-- after such a response there is no refusal by the state machine; before it there may be, because
+- the state machine may refuse an attempt before such a response, but not after it, because
   the repeated request is tried again. Error codes of a node (`no_leader`, `overloaded`,
   `unreachable`, …) are ignored;
 - `idempotency_key_reused` never occurs.

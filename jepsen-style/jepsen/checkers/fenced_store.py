@@ -7,7 +7,7 @@ An update is *lost* if the next write is based on an older value.
 | f | key | invoke | ok |
 |---|---|---|---|
 | `store.read` | item | `token` | `value` |
-| `store.write` | item | `token`, `read` (the value this writer read), `value` (unique) | `previous` (what it overwrote); refused: code `fenced`, `newest` |
+| `store.write` | item | `token`, `read` (the value this writer read), `value` (unique) | `previous` (the overwritten value); refused: code `fenced`, `newest` |
 
 `FencedStore()` requires that no update is lost and that accepted tokens never decrease.
 `UnfencedStore()` is the negative control for items without a check: it *passes only if updates were

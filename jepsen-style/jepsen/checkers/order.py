@@ -144,7 +144,7 @@ def _turn_holds(fifo: str, some: Sequence[Call], rates: Rates) -> Iterator[Hold]
 class Waiters:
     """K5: a request that was seen waiting for a lock or semaphore is granted before later ones."""
 
-    name = "K5 nobody overtakes"
+    name = "K5 waiters in order"
 
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)

@@ -61,7 +61,9 @@ class Progress:
         if not healed:
             verdict = complaints.verdict(f"{tell(len(made), 'request')}")
             if verdict.valid:
-                return undecided(self.name, "there was no `heal`, so there is nothing to judge")
+                return undecided(
+                    self.name, "the history has no `heal`, so progress cannot be checked"
+                )
             return verdict
         keys, slowest_ms, allowed_ms = self._recovered(made, healed[-1], complaints)
         return complaints.verdict(
@@ -101,8 +103,8 @@ class Progress:
             # A key that was requested only for a short time may have had too little time.
             if took_ms > allowed_ms:
                 complaints.add(
-                    f"{room} {key!r} was requested for {took_ms} ms after healing without "
-                    + ("a response" if first is None else "had a response then"),
+                    f"{room} {key!r} was requested for {took_ms} ms after healing "
+                    + ("without a response" if first is None else "before the first response"),
                     heal,
                     some[0],
                     first or some[-1],

@@ -185,7 +185,7 @@ def _together(same: Sequence[Call]) -> Call:
 
 
 def facts(lines: Iterable[Line], *names: str) -> list[Line]:
-    """Return the lines of no client with one of these `f`; all such lines by default."""
+    """Return the facts (lines without a client) with one of these `f`; by default all."""
     return [line for line in lines if line.process < 0 and (not names or line.f in names)]
 
 

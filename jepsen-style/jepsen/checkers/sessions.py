@@ -11,7 +11,7 @@ Delays are judged by the clients' clock, with the stated tolerances.
 | `session.read` | session | – | `session`, `expires_in_ms`, `holds: [{kind, name, token}]`; ended: `code` as above |
 
 `task.work` with a `session` renews it as well. A refusal `session_expired` (with its `session`, or
-that of the request) and the fact `watch.event` (what `expired` or `closed`, kind `session`) also
+that of the request) and the fact `watch.event` (with `what` = `expired` or `closed`, kind `session`) also
 report the end of a session; `lost` events of the same entry are compared with it (lines of K10).
 `lock.read`, `semaphore.read` and `ticket.read` must not show an ended session.
 

@@ -7,11 +7,11 @@ its resumes. The lines are in the order in which the watcher received them.
 
 | f | value |
 |---|---|
-| `watch.ask` | `prefix: [..]`, `after` (what it sent as Last-Event-ID or `after`; null: the present), `node` |
+| `watch.ask` | `prefix: [..]`, `after` (the Last-Event-ID or `after` of the request; null: from now on), `node` |
 | `watch.open` | `after`, `applied`: data of the `open` message |
-| `watch.event` | the event's JSON as it came: `index`, `seq`, `what`, `path`, `kind`, `name`, `session`, `token`, … |
+| `watch.event` | the event's JSON as received: `index`, `seq`, `what`, `path`, `kind`, `name`, `session`, `token`, … |
 | `watch.bookmark` | `index`: an `id` that came without an event (heartbeat) |
-| `watch.resync` | `lost_after`, `from`: what is between is said to be lost |
+| `watch.resync` | `lost_after`, `from`: the node reports the events between them as lost |
 | `watch.end` | `why`: cut, bye, stopped |
 
 `GET /v1/events` pages may be recorded as a stream too: `watch.ask`, its events, and `next` as

@@ -3,7 +3,7 @@
 The faults themselves are in the modules of their families.
 
 A *fault* is an async context manager: it lasts as long as the block, and is completely undone at
-its end. It yields what it has changed. The history contains it as a pair of lines of process -1,
+its end. It yields its parameters. The history contains it as a pair of lines of process -1,
 which share `f` and `value` except for `value["phase"]`. Facts without a pair (a node refused its
 folder, a probe) are lines of process -2.
 
@@ -37,7 +37,7 @@ class Scene:
 
     Attributes:
         rng: random numbers for this occurrence.
-        arena: the environment of the clients; None if there is no workload.
+        arena: the environment of the clients; None without a workload.
         nodes: lock for stopping and starting nodes.
         stop: set when the nemesis must end.
     """

@@ -28,7 +28,7 @@ _NEW, _OLD = "new", "old"
 
 @asynccontextmanager
 async def restore(scene: Scene) -> AsyncIterator[Touched]:
-    """Back up the cluster under load, go on, lose all nodes, and restore the backup."""
+    """Back up the cluster under load, continue, lose all nodes, and restore the backup."""
     bed = scene.bed
     file = str(bed.root / "restored.backup")
     async with scene.nodes, _new_cluster(scene):
@@ -47,7 +47,7 @@ async def restore(scene: Scene) -> AsyncIterator[Touched]:
 
 @asynccontextmanager
 async def survivor(scene: Scene) -> AsyncIterator[Touched]:
-    """Lose all nodes but the data folder of one. Another returns with its old folder, and is refused."""
+    """Restore from the only data folder left. Another node returns with its old one, and is refused."""
     bed = scene.bed
     one, zombie = scene.rng.sample(bed.names, 2)
     async with scene.nodes, _new_cluster(scene):
@@ -64,7 +64,7 @@ async def survivor(scene: Scene) -> AsyncIterator[Touched]:
 
 @asynccontextmanager
 async def _new_cluster(scene: Scene) -> AsyncIterator[None]:
-    """Let no other fault start the nodes, and remove the folders of the old cluster at the end."""
+    """Keep other faults from starting the nodes, and remove the folders of the old cluster at the end."""
     bed = scene.bed
     bed.held |= set(bed.names)
     try:
@@ -86,7 +86,7 @@ async def _backed_up(scene: Scene, node: str, file: str) -> str:
             job = await client.tube("backups").put(file)
         url = bed.members[node].url
         task = asyncio.create_task(bed.tool("backup", file, "--endpoints", url))
-        # A correct node refuses it for as long as it is alone.
+        # A correct node refuses it while it is isolated.
         await asyncio.wait({task}, timeout=_APART_S)
     finally:
         await bed.mend(*links)

@@ -84,7 +84,7 @@ def power_lost(who: str, *, everything: bool) -> Make:
                 case _:
                     nodes = scene.some_nodes(1)
             try:
-                # Data is unsynced only for a moment; slow syncs make it longer.
+                # Data is unsynced only for a moment; slow syncs extend this time.
                 for name in nodes:
                     bed.disks[name].slow_syncs(scene.rng.choice([0, 20, 100, 300]))
                 await scene.rest(scene.seconds(0.3, 1.0))

@@ -5,7 +5,7 @@ Only a minority of the nodes is damaged. Such a node may refuse to start (exit c
 end that is provably incomplete, or start normally if it does not need the damaged data. It must not
 return wrong data; the checkers verify this.
 
-A node that refused to start gets its undamaged files back, because members cannot be replaced yet.
+A node that refused to start gets its undamaged files back.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def lost(pattern: str) -> Harm:
 def damaged(harm: Harm) -> Make:
     """Stop, damage and start one node or a minority.
 
-    Meanwhile, there are no other faults on nodes, and all other nodes have all committed entries.
+    Meanwhile, no other fault affects the nodes, and all other nodes have all committed entries.
     No Raft system can guarantee anything if a node loses synced data while the others are stopped
     or behind. If the others do not get there soon (because of a network fault), nothing is damaged.
     """

@@ -84,7 +84,7 @@ class Loss:
 
 
 def build(tools: Path) -> Path | None:
-    """Return the shim, and compile it first if necessary; None if there is no C compiler.
+    """Return the shim, and compile it first if necessary; None without a C compiler.
 
     Raises:
         CannotBuildError: the compiler failed.

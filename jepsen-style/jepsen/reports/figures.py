@@ -23,7 +23,7 @@ class Span(msgspec.Struct, frozen=True):
     """An invoke and its completion; for an open operation, the time when the client gave up.
 
     Attributes:
-        end: None if there is no completion.
+        end: None without a completion.
     """
 
     start: Line

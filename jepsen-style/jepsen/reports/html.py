@@ -76,7 +76,7 @@ def document(title: str, verdict: str, body: str, data: str = "") -> str:
 
     Args:
         body: escaped markup.
-        data: JSON for the script; if empty, there is no script.
+        data: JSON for the script; if empty, the page has no script.
     """
     style = (ASSETS / "report.css").read_text(encoding="utf-8")
     script = ""

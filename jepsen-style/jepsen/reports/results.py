@@ -23,7 +23,7 @@ class Results(msgspec.Struct, frozen=True, kw_only=True):
     """The content of `results.json`.
 
     Attributes:
-        verdict: passed, violated or undecided (also if there were no checks).
+        verdict: passed, violated or undecided (also if no check ran).
         length_ms: of the history.
         latency_ms: latency of all completed operations.
     """

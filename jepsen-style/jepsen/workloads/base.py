@@ -109,7 +109,7 @@ class Workload(Protocol):
         """Return the checkers for this workload. They share no state with a run."""
 
     async def prepare(self, arena: Arena) -> None:
-        """Create the objects that the workload needs; there are no faults yet."""
+        """Create the objects that the workload needs, before the first fault."""
 
     async def run(self, arena: Arena) -> None:
         """Run the clients until shortly after `arena.stop` is set."""

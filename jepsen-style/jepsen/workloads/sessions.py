@@ -27,7 +27,7 @@ LOOKS_MAX: Final = 200
 
 
 class Sessions(Acting):
-    """Clients that use one short session after another, each with one that reads it, and streams."""
+    """Clients that use one short session after another, a reader for each session, and streams."""
 
     name = "sessions"
     streams = 2

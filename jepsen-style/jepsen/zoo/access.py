@@ -41,7 +41,7 @@ def _all_events() -> AbstractContextManager[Any]:
 PLANTS = (
     Plant(
         "access-route",
-        "everybody may release locks",
+        "any client may release locks",
         "access control",
         _route_without_check,
         tested=_TESTS,

@@ -38,7 +38,7 @@ def _times(change: Any) -> AbstractContextManager[Any]:
 PLANTS = (
     Plant(
         "lease-repeat",
-        "a lease counts from the repeat of a request whose response was lost",
+        "a lease counts from the retry of a request whose response was lost",
         "client",
         _counted_from_the_repeat,
         tested=_TESTS,

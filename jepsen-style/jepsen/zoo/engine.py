@@ -179,7 +179,7 @@ def _not_normalised() -> Off:
 
 
 def _claims_too_much() -> Off:
-    """The response to an append that proves little claims the whole log (G4)."""
+    """The response to an append confirms the whole log, not only the verified part."""
 
     def generous(append: Append, log: Any, floor: int) -> NormalisedAppend:
         return replace(normalise(append, log, floor), claim=None)
@@ -188,7 +188,7 @@ def _claims_too_much() -> Off:
 
 
 def _commit_beyond_proof() -> Off:
-    """The commit index of an append applies to the whole log, not only to the proved part (G4)."""
+    """The commit index of an append applies to the whole log, not only to the verified part."""
 
     def generous(append: Append, log: Any, floor: int) -> NormalisedAppend:
         normal = normalise(append, log, floor)
@@ -240,7 +240,7 @@ def _tail_dropped() -> Off:
 
 
 def _starved_stay_connected() -> Off:
-    """A follower without a chunk to send is asked again immediately."""
+    """A leader that has no chunk for a follower tries again immediately."""
     send = Engine._send_snapshot
 
     def sending(self: Engine, peer: Any, chunk: Any) -> None:
@@ -290,7 +290,7 @@ def _votes_counted_not_voters() -> Off:
 
 
 def _votes_without_prevote() -> Off:
-    """Repeated votes count, and there is no pre-vote."""
+    """Repeated votes count, and pre-vote is disabled."""
     return together(
         _votes_counted_not_voters(),
         _no_prevote(),
@@ -331,7 +331,7 @@ def _no_prevote() -> Off:
 
 
 def _no_term_notice() -> Off:
-    """A node with a higher term is not notified."""
+    """A node with an outdated term is not notified of the current one."""
 
     def quiet(self: Engine, peer: Any, request: PreVoteRequest) -> None:
         if request.next_term > self.term:
@@ -528,14 +528,14 @@ def _two_tails(laws: frozenset[str]) -> Simulated:
 PLANTS: Final = (
     Plant(
         "g1-hard-state",
-        "term and vote not loaded",
+        "the stored term and vote are not loaded",
         "G1",
         _hard_state_not_loaded,
         Simulated(frozenset({"one vote per term"}), "elections"),
     ),
     Plant(
         "g1-vote",
-        "vote not loaded: not durable",
+        "the stored vote is not loaded",
         "G1",
         _vote_not_loaded,
         Simulated(frozenset({"one vote per term"}), "elections"),
@@ -557,63 +557,63 @@ PLANTS: Final = (
     ),
     Plant(
         "g2-order",
-        "sent first, synced after",
+        "messages are sent before the sync",
         "G2",
         _send_before_sync,
         Simulated(frozenset({"durability"}), "stops", settings={"stop_share": 0.003}),
     ),
     Plant(
         "g3-commit",
-        "a start trusts its whole log (c9)",
+        "after a start, the whole log counts as committed",
         "G3",
         _commit_index_trusted,
         Simulated(frozenset({"durability", "committed entries never change"})),
     ),
     Plant(
         "g4",
-        "appends not normalised",
+        "appends reach the library's handler unchecked",
         "G4",
         _not_normalised,
         Simulated(frozenset({"durability", "no exception in a round"})),
     ),
     Plant(
         "g4-claim",
-        "an answer claims our whole log",
+        "the response to an append confirms the follower's whole log",
         "G4",
         _claims_too_much,
         _two_tails(frozenset({"durability"})),
     ),
     Plant(
         "g4-commit",
-        "commit index beyond the proof",
+        "a follower commits entries that the append did not verify",
         "G4",
         _commit_beyond_proof,
         _two_tails(frozenset({"committed entries never change"})),
     ),
     Plant(
         "g5-commit",
-        "snapshot messages commit (e)",
+        "snapshot messages advance the commit index",
         "G5",
         _snapshot_commits,
         Simulated(frozenset({"committed entries never change"})),
     ),
     Plant(
         "g5-tail",
-        "a snapshot drops the tail (n4)",
+        "a received snapshot removes the entries after it",
         "G5",
         _tail_dropped,
         Simulated(frozenset({"durability"}), "storm-harsh", settings={"snapshot_entries": 10}),
     ),
     Plant(
         "g5-sync",
-        "snapshots never synced (c10)",
+        "snapshots are never synced",
         "G5",
         _snapshots_not_synced,
         Simulated(frozenset({"a node can restart"}), settings={"snapshot_entries": 10}),
     ),
     Plant(
         "g5-names",
-        "names never synced",
+        "directories are never synced",
         "G5",
         _directory_not_synced,
         Simulated(
@@ -623,21 +623,21 @@ PLANTS: Final = (
     ),
     Plant(
         "g5-spin",
-        "a starved follower is asked again at once (j4)",
+        "the leader busy-loops while it has no snapshot chunk to send",
         "G5",
         _starved_stay_connected,
         Simulated(frozenset({"no busy loop"}), settings={"snapshot_entries": 10}),
     ),
     Plant(
         "g6-term",
-        "answers of old terms count (n1)",
+        "responses from earlier terms count",
         "G6",
         _answer_of_any_term,
         Simulated(frozenset({"durability"}), "slow-answers", nodes=5, budget=60),
     ),
     Plant(
         "g6-voters",
-        "votes counted, not voters (n2)",
+        "a repeated vote counts twice",
         "G6",
         _votes_counted_not_voters,
         Simulated(
@@ -646,48 +646,48 @@ PLANTS: Final = (
             nodes=5,
             budget=40,
             faults={"crash_in_election": 5, "partition": 5},
-            # Short timeouts make rivals.
+            # Similar timeouts cause several candidates at once.
             settings={"election_max": 0.42},
         ),
     ),
     Plant(
         "g6-voters-g7",
-        "the same, without pre-vote",
+        "a repeated vote counts twice, and pre-vote is disabled",
         "G6",
         _votes_without_prevote,
         Simulated(frozenset({"election safety", "leader completeness"}), "repeated-votes", nodes=5),
     ),
     Plant(
         "g6-next",
-        "next index at or below match",
+        "the next index can be at or below the match index",
         "G6",
         _next_index_below_match,
         Simulated(frozenset({"works again after healing"}), "slow-answers", nodes=5),
     ),
     Plant(
         "g7-notice",
-        "no word to an old term",
+        "a node with an outdated term is not notified of the current one",
         "G7",
         _no_term_notice,
         Simulated(frozenset({"works again after healing"}), "overtaken"),
     ),
     Plant(
         "g7-returning",
-        "no pre-vote, no stickiness (g)",
+        "pre-vote and leader stickiness are disabled",
         "G7",
         _no_prevote,
         Simulated(frozenset({"a leader is there", "a healthy leader stays"}), "returning"),
     ),
     Plant(
         "g10-notice",
-        "no notice of a commit",
+        "followers are not notified of a commit",
         "G10",
         _no_commit_notice,
         Simulated(frozenset({"followers apply at once"}), "quiet"),
     ),
     Plant(
         "g12",
-        "reads not confirmed by a majority: stale",
+        "a leader serves reads without confirmation by a majority",
         "G12",
         _reads_not_confirmed,
         Simulated(frozenset({"no stale reads"}), "partitions"),
@@ -695,35 +695,35 @@ PLANTS: Final = (
     ),
     Plant(
         "g13-stock",
-        "the library's own target of a hand-over (o3)",
+        "the target of a leadership transfer uses the library's handler",
         "G13",
         _stock_hand_over,
         Simulated(frozenset({"transfer flag"}), faults={"transfer": 20}),
     ),
     Plant(
         "g13-flag",
-        "no flag on the planned campaign",
+        "the vote request of a leadership transfer is not marked",
         "G13",
         _no_flag,
         Simulated(frozenset({"a leader is there", "a hand-over works"}), "planned"),
     ),
     Plant(
         "g13-held",
-        "commands taken during a hand-over",
+        "the leader accepts commands during a leadership transfer",
         "G13",
         _commands_not_held,
         Simulated(frozenset({"a leader is there", "a hand-over works"}), "planned"),
     ),
     Plant(
         "g13-healthy",
-        "the library's own target, healthy cluster",
+        "the target of a leadership transfer uses the library's handler, in a healthy cluster",
         "G13",
         _stock_hand_over,
         Simulated(frozenset({"transfer flag"}), "planned"),
     ),
     Plant(
         "raft-minority",
-        "acknowledged before a majority has it",
+        "an entry is acknowledged before a majority has it",
         "engine",
         _acknowledged_before_commit,
         Simulated(frozenset({"durability", "committed entries never change"})),
@@ -731,7 +731,7 @@ PLANTS: Final = (
     ),
     Plant(
         "raft-old-term",
-        "a majority commits entries of earlier terms (figure 8)",
+        "an entry of an earlier term is committed when a majority has it (Raft paper, figure 8)",
         "engine",
         _old_terms_committed,
         Simulated(
@@ -740,7 +740,7 @@ PLANTS: Final = (
             nodes=3,
             budget=60,
             settings={
-                # Less than a tail: its first part gets to a majority before what is new does.
+                # Small appends let the old entries reach a majority before the new ones.
                 "append_bytes_max": 1_500,
                 "clients": 8,
                 "think_us": 5_000,
@@ -751,7 +751,7 @@ PLANTS: Final = (
     ),
     Plant(
         "journal-crc",
-        "checksums of the journal not compared: torn tails and flipped bits are taken",
+        "journal checksums are not compared, so incomplete writes and flipped bits are accepted",
         "journal",
         _checksums_not_compared,
         Simulated(
@@ -762,14 +762,14 @@ PLANTS: Final = (
     ),
     Plant(
         "journal-rot",
-        "rot in the journal taken for a torn end",
+        "corruption in the middle of the journal is treated as an incomplete write",
         "journal",
         _rot_is_torn,
         Simulated(frozenset({"corruption is detected"}), nodes=5, faults={"flip_journal": 4}),
     ),
     Plant(
         "snapshot-crc",
-        "checksums of snapshots not compared",
+        "snapshot checksums are not compared",
         "snapshots",
         _snapshots_not_verified,
         Simulated(

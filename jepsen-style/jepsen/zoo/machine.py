@@ -129,7 +129,7 @@ def _ending_renewed() -> Off:
 
 
 def _ending_not_in_snapshots() -> Off:
-    """A snapshot does not say which sessions are ending."""
+    """A snapshot does not mark the sessions that are ending."""
     return replaced(snapshot_module, _ending=lambda core: iter(()))
 
 
@@ -169,7 +169,7 @@ def _rooms_not_in_snapshots() -> Off:
 
 
 def _own_way() -> Off:
-    """After loading a snapshot, a state machine behaves differently: it adds an hour to each TTL.
+    """After loading a snapshot, a state machine behaves differently: it adds 1 ms to each renewal.
 
     The comparison of digests must find this bug.
     """
@@ -197,14 +197,14 @@ _SNAPSHOT = frozenset(
 PLANTS: Final = (
     Plant(
         "plant-requests",
-        "answers not remembered",
+        "outcomes are not stored, so a repeated request runs again",
         "machine",
         _requests_forgotten,
         Simulated(_ONCE, settings={"key_share": 0.2}),
     ),
     Plant(
         "plant-keys",
-        "Idempotency-Keys ignored",
+        "Idempotency-Keys are ignored",
         "machine",
         _keys_forgotten,
         Simulated(_ONCE),
@@ -212,7 +212,7 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-key-node",
-        "an Idempotency-Key is forgotten on another node",
+        "an Idempotency-Key is valid only at the node that first received it",
         "machine",
         _keys_of_one_node,
         Simulated(_ONCE),
@@ -220,14 +220,14 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-void",
-        "late repeats taken for new",
+        "a late copy of a request is treated as a new request",
         "machine",
         _void_answered,
         Simulated(_ONCE, "storm-harsh"),
     ),
     Plant(
         "plant-tokens",
-        "a token given twice",
+        "a token is granted twice",
         "machine",
         _token_repeated,
         Simulated(
@@ -244,7 +244,7 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-tokens-loaded",
-        "tokens reused after a snapshot",
+        "tokens are reused after a snapshot is loaded",
         "machine",
         _tokens_from_the_start,
         Simulated(
@@ -254,7 +254,7 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-renewals",
-        "a keepalive gives half a TTL",
+        "a keepalive renews only half of the TTL",
         "machine",
         _renewals_halved,
         Simulated(frozenset({"no session ends early", "sessions", "locks"})),
@@ -269,7 +269,7 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-half-freed",
-        "what a session held is not freed in one step",
+        "a session that ends releases only half of its objects",
         "machine",
         _half_freed,
         Simulated(frozenset({"locks", "no orphaned grants"}), workload="multilocks"),
@@ -298,35 +298,35 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-waits",
-        "a wait that is over is told nothing",
+        "a wait that times out gets no response",
         "machine",
         _waits_forgotten,
         Simulated(frozenset({"no waiter is lost", "every request is answered"})),
     ),
     Plant(
         "plant-snapshot-answers",
-        "the request table is not in a snapshot",
+        "snapshots do not contain the outcomes of requests",
         "machine",
         _answers_not_in_snapshots,
         Simulated(_SNAPSHOT, settings={"snapshot_entries": 10}),
     ),
     Plant(
         "plant-snapshot-keys",
-        "Idempotency-Keys are not in a snapshot",
+        "snapshots do not contain Idempotency-Keys",
         "machine",
         _keys_not_in_snapshots,
         Simulated(_SNAPSHOT, settings={"snapshot_entries": 10}),
     ),
     Plant(
         "plant-snapshot-table",
-        "a primitive's table is not in a snapshot",
+        "snapshots do not contain the state of one primitive",
         "machine",
         _rooms_not_in_snapshots,
         Simulated(_SNAPSHOT | {"places"}, workload="rooms", settings={"snapshot_entries": 10}),
     ),
     Plant(
         "plant-own-way",
-        "after a snapshot a node goes its own way",
+        "a node computes other deadlines after it loads a snapshot",
         "machine",
         _own_way,
         Simulated(_SNAPSHOT | {"sessions"}, settings={"snapshot_entries": 10}),

@@ -68,7 +68,7 @@ def _wiped_accepted() -> Iterator[None]:
     with together(
         edited(Admission, "admit", ('member.identity not in ("", peer.identity)', "False")),
         replaced(Admission, is_replaced=lambda _self, _peer: False),
-        # Otherwise, the simulator waits for ever for the replacement, and wipes no other disk.
+        # Otherwise, the simulator waits forever for the replacement, and wipes no other disk.
         replaced(MembersAdmin, _is_replaced=lambda *_: False),
         edited(Elections, "_on_vote_request", ("self.members is None", "False")),
         edited(Elections, "_on_prevote_request", ("self.members is None", "False")),
@@ -89,35 +89,35 @@ def _old_copy_accepted() -> Off:
 PLANTS: Final = (
     Plant(
         "g14-learner",
-        "learners count",
+        "learners count in majorities",
         "G14",
         _learners_count,
         _searched("durability", "works again after healing"),
     ),
     Plant(
         "g14-any",
-        "any change of members at any time",
+        "any change of members is allowed at any time",
         "G14",
         _any_change,
         _searched("one voter at a time", "election safety", "durability"),
     ),
     Plant(
         "g14-cut",
-        "members of a removed entry stay",
+        "a change of members stays in force after its entry is removed",
         "G14",
         _never_taken_back,
         _searched("one voter at a time", "works again after healing", "durability"),
     ),
     Plant(
         "g14-snapshot",
-        "snapshots without members",
+        "snapshots do not contain the members",
         "G14",
         _not_in_snapshots,
         _searched("works again after healing"),
     ),
     Plant(
         "g14-wiped",
-        "an empty disk votes",
+        "a node with an empty disk votes",
         "G14",
         _wiped_accepted,
         _searched("durability", "one vote per term", "leader completeness", wipe=20),

@@ -58,13 +58,13 @@ def _no_time_entries() -> Off:
 
 
 def _clock_from_nothing() -> Off:
-    """A new leader does not know the time that has passed, and stands still for as long."""
+    """A new leader starts its clock at zero, so cluster time stands still until it catches up."""
     lead = ClusterClock.lead
     return replaced(ClusterClock, lead=lambda self, now, applied_ms: lead(self, now, 0))
 
 
 def _clock_runs_ahead() -> Off:
-    """The leader's clock runs 1.5 times too fast."""
+    """The leader's clock runs 1.5 times as fast as real time."""
     read = ClusterClock.now_ms
 
     def hasty(self: ClusterClock, now: float) -> int:
@@ -74,12 +74,12 @@ def _clock_runs_ahead() -> Off:
 
 
 def _always_ready() -> Off:
-    """A node always reports to be ready."""
+    """A node always reports that it is ready."""
     return replaced(Node, _why_not_ready=lambda self, *_: None)
 
 
 def _once_leader() -> Off:
-    """A former leader reports to be leader until it learns of a new one."""
+    """A former leader reports that it is the leader until it learns of a new one."""
     tell = Node.status
     led: dict[str, ClusterStatus] = {}
 
@@ -98,8 +98,8 @@ def _late_is_never() -> Off:
     """A request without a response in time is reported as certainly not executed."""
     return replaced(
         node_module,
-        _too_late=lambda *_: errors.Timeout("no answer in time", definite=True),
-        _no_leader=lambda waiting: errors.NoLeader("nobody leads", definite=True),
+        _too_late=lambda *_: errors.Timeout("no response in time", definite=True),
+        _no_leader=lambda waiting: errors.NoLeader("no leader", definite=True),
     )
 
 
@@ -172,14 +172,14 @@ _STATUS = frozenset({"K15 status"})
 PLANTS: Final = (
     Plant(
         "plant-timers",
-        "no timer entries",
+        "an idle leader writes no entries for deadlines",
         "node",
         _no_timers,
         Simulated(frozenset({"sessions end in time", "no queue stands still"})),
     ),
     Plant(
         "plant-boot",
-        "starts of a node not counted",
+        "a node reuses its request numbers after a restart",
         "node",
         _boot_not_counted,
         Simulated(frozenset({"a refusal has no effect", "works again after healing"})),
@@ -200,14 +200,14 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-clock-start",
-        "a new leader's clock begins at nothing",
+        "a new leader starts cluster time at zero",
         "node",
         _clock_from_nothing,
         Simulated(frozenset({"cluster time goes on", "sessions end in time"})),
     ),
     Plant(
         "plant-fast-clock",
-        "cluster time runs half as fast again",
+        "cluster time runs 1.5 times as fast as real time",
         "node",
         _clock_runs_ahead,
         Simulated(frozenset({"cluster time is not ahead"})),
@@ -215,7 +215,7 @@ PLANTS: Final = (
     ),
     Plant(
         "plant-definite",
-        "late is said to be never",
+        "a timeout is reported as a definite failure",
         "node",
         _late_is_never,
         Simulated(frozenset({"a refusal has no effect"})),
@@ -237,49 +237,49 @@ PLANTS: Final = (
     ),
     Plant(
         "status-ready",
-        "a node without a leader says that it is ready",
+        "a node without a leader reports that it is ready",
         "node",
         _always_ready,
         real=Real(_STATUS, "locks", "leader-alone"),
     ),
     Plant(
         "status-leader",
-        "a deposed leader says that it leads",
+        "a deposed leader reports that it is the leader",
         "node",
         _once_leader,
         real=Real(_STATUS, "locks", "leader-alone"),
     ),
     Plant(
         "watch-resume",
-        "a resumed stream skips what comes first",
+        "a resumed stream skips its first log entry",
         "gateway",
         _resume_skips,
         real=Real(_STREAMS, "watch", "client-cut"),
     ),
     Plant(
         "watch-lost",
-        "the last of several events is not told",
+        "the last event of a log entry with several events is not sent",
         "gateway",
         _event_lost,
         real=Real(_STREAMS, "watch", "none", 8.0),
     ),
     Plant(
         "watch-twice",
-        "some events are told twice",
+        "some events are sent twice",
         "gateway",
         _event_twice,
         real=Real(_STREAMS, "watch", "none", 8.0),
     ),
     Plant(
         "backup-barrier",
-        "a backup without the latest writes",
+        "a backup lacks the latest writes",
         "gateway",
         _backup_at_once,
         real=Real(frozenset({"K12 backups"}), "fenced", "restore"),
     ),
     Plant(
         "restore-position",
-        "a restore that does not raise the log position",
+        "a restore does not raise the log position",
         "node",
         _position_not_raised,
         real=Real(frozenset({"K2 tokens"}), "fenced", "restore", 20.0),

@@ -455,7 +455,7 @@ _SECONDS = 15.0
 PLANTS: Final = (
     Plant(
         "plant-barge",
-        "every request for a lock is compatible",
+        "a lock is granted although it is held",
         "locks",
         _every_request_fits,
         Simulated(frozenset({"mutual exclusion"})),
@@ -463,7 +463,7 @@ PLANTS: Final = (
     ),
     Plant(
         "locks-release",
-        "a release is not conditional on the token",
+        "a release does not check the token",
         "locks",
         _release_unchecked,
         Simulated(frozenset({"locks", "mutual exclusion"})),
@@ -471,35 +471,35 @@ PLANTS: Final = (
     ),
     Plant(
         "locks-overtaken",
-        "later ones overtake who waits for several",
+        "later requests overtake a request for several locks",
         "locks",
         _several_overtaken,
         Simulated(frozenset({"no barging"}), "mixed", "multilocks", seconds=_SECONDS),
     ),
     Plant(
         "locks-priority",
-        "priorities of waiters inverted",
+        "the priorities of waiters are inverted",
         "locks",
         _priority_inverted,
         Simulated(frozenset({"no barging"}), "mixed", "multilocks", seconds=_SECONDS),
     ),
     Plant(
         "locks-several-held",
-        "a held lock is no obstacle to several",
+        "a request for several locks is granted although one is held",
         "locks",
         _held_is_no_obstacle,
         Simulated(frozenset({"mutual exclusion"}), "mixed", "multilocks", seconds=_SECONDS),
     ),
     Plant(
         "locks-several-last",
-        "the last of several locks is not given",
+        "the last of several locks is not granted",
         "locks",
         _last_left_out,
         Simulated(frozenset({"all or none"}), "mixed", "multilocks", seconds=_SECONDS),
     ),
     Plant(
         "locks-orphan",
-        "a dead session keeps one of its locks",
+        "an ended session keeps one of its locks",
         "locks",
         _dead_keep_a_lock,
         Simulated(
@@ -511,21 +511,21 @@ PLANTS: Final = (
     ),
     Plant(
         "batch-none",
-        "all or nothing: nothing looked at beforehand",
+        "an atomic batch is not checked in advance",
         "batches",
         _not_looked_at_beforehand,
         Simulated(frozenset({"all or none"}), "mixed", "batch", seconds=_SECONDS),
     ),
     Plant(
         "batch-first",
-        "all or nothing: only the first looked at",
+        "only the first command of an atomic batch is checked in advance",
         "batches",
         _only_first_looked_at,
         Simulated(frozenset({"all or none"}), "mixed", "batch", seconds=_SECONDS),
     ),
     Plant(
         "semaphores-capacity",
-        "one unit more than there is",
+        "a semaphore grants one unit more than its limit",
         "semaphores",
         _one_unit_more,
         Simulated(frozenset({"capacity"}), "mixed", "semaphores", seconds=_SECONDS),
@@ -533,15 +533,15 @@ PLANTS: Final = (
     ),
     Plant(
         "semaphores-barge",
-        "the queue of a semaphore is barged",
+        "a new request overtakes the waiters of a semaphore",
         "semaphores",
         _queue_barged,
         Simulated(frozenset({"no barging", "semaphores"}), "mixed", "semaphores", seconds=_SECONDS),
-        Real(frozenset({"K5 nobody overtakes"}), "semaphores", "none", 8.0),
+        Real(frozenset({"K5 waiters in order"}), "semaphores", "none", 8.0),
     ),
     Plant(
         "semaphores-orphan",
-        "units outlive their session",
+        "an ended session keeps its units",
         "semaphores",
         _units_outlive,
         Simulated(
@@ -560,7 +560,7 @@ PLANTS: Final = (
     ),
     Plant(
         "barriers-orphan",
-        "a session that has ended is still inside",
+        "an ended session stays inside a barrier",
         "barriers",
         _dead_member_stays,
         Simulated(
@@ -572,7 +572,7 @@ PLANTS: Final = (
     ),
     Plant(
         "tickets-twice",
-        "a ticket claimed twice",
+        "a ticket is claimed twice",
         "tickets",
         _claimed_twice,
         Simulated(frozenset({"one claimant", "tickets"}), "mixed", "tickets", seconds=_SECONDS),
@@ -580,14 +580,14 @@ PLANTS: Final = (
     ),
     Plant(
         "tickets-stuck",
-        "a free ticket beside who waits for it",
+        "a free ticket is not granted to a waiter",
         "tickets",
         _free_not_handed_on,
         Simulated(frozenset({"no stuck waiter"}), "mixed", "tickets", seconds=_SECONDS),
     ),
     Plant(
         "tickets-last",
-        "the last who waits for a ticket is served first",
+        "the last waiter for a ticket is served first",
         "tickets",
         _last_served_first,
         Simulated(frozenset({"no barging"}), "mixed", "tickets", seconds=_SECONDS),
@@ -602,14 +602,14 @@ PLANTS: Final = (
     ),
     Plant(
         "fifos-overlap",
-        "two turns at a time",
+        "two turns are active at the same time",
         "fifos",
         _turns_overlap,
         Simulated(frozenset({"turns in order", "turns"}), "mixed", "fifos", seconds=_SECONDS),
     ),
     Plant(
         "rooms-place",
-        "a place given twice",
+        "two visitors get the same position",
         "rooms",
         _place_twice,
         Simulated(frozenset({"places in order", "places"}), "mixed", "rooms", seconds=_SECONDS),
@@ -617,7 +617,7 @@ PLANTS: Final = (
     ),
     Plant(
         "rooms-window",
-        "the window slides twice",
+        "the window moves two steps at once",
         "rooms",
         _slides_twice,
         Simulated(
@@ -635,7 +635,7 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-cancel",
-        "cancelled and delivered, both",
+        "a reserved job can be cancelled",
         "jobs",
         _reserved_cancelled,
         Simulated(frozenset({"no worker after a cancel"}), "mixed", "jobs", seconds=_SECONDS),
@@ -643,14 +643,14 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-early",
-        "a delayed job comes a tenth too early",
+        "a delayed job is ready after 90 % of its delay",
         "jobs",
         _delays_cut,
         Simulated(frozenset({"no job early"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(
         "jobs-at-once",
-        "a delayed job comes at once",
+        "a delayed job is ready immediately",
         "jobs",
         _delays_ignored,
         Simulated(frozenset({"no job early"}), "mixed", "jobs", seconds=_SECONDS),
@@ -658,7 +658,7 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-ttr",
-        "a reservation ends at half of its time",
+        "a reservation ends after half of its time-to-run",
         "jobs",
         _reservations_cut,
         Simulated(frozenset({"one worker at a time", "jobs"}), "mixed", "jobs", seconds=_SECONDS),
@@ -672,7 +672,7 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-lost",
-        "a job whose reservation ran out is gone",
+        "a job is deleted when its reservation times out",
         "jobs",
         _timed_out_dropped,
         Simulated(frozenset({"jobs", "no job lost"}), "mixed", "jobs", seconds=_SECONDS),
@@ -680,14 +680,14 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-keys",
-        "two jobs of one key",
+        "two jobs have the same key",
         "jobs",
         _keys_of_jobs_ignored,
         Simulated(frozenset({"one job per key"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(
         "jobs-orphan",
-        "the dead keep their jobs",
+        "an ended session keeps its jobs",
         "jobs",
         _dead_keep_jobs,
         Simulated(frozenset({"jobs"}), "mixed", "jobs", seconds=_SECONDS),
@@ -701,7 +701,7 @@ PLANTS: Final = (
     ),
     Plant(
         "tasks-first",
-        "who asks first gets all tasks",
+        "the first worker gets all tasks",
         "tasks",
         _unfair,
         Simulated(frozenset({"fair shares"}), "mixed", "tasks", seconds=_SECONDS),
@@ -716,7 +716,7 @@ PLANTS: Final = (
     ),
     Plant(
         "tasks-orphan",
-        "the dead keep their tasks",
+        "an ended session keeps its tasks",
         "tasks",
         _dead_keep_tasks,
         Simulated(
@@ -725,28 +725,28 @@ PLANTS: Final = (
     ),
     Plant(
         "tasks-two",
-        "a task that was taken away and put again is run by two workers",
+        "a task that was removed and put again is run by two workers",
         "tasks",
         _not_held_back,
         Simulated(frozenset({"one holder of a task"}), "mixed", "tasks", seconds=_SECONDS),
     ),
     Plant(
         "tasks-data",
-        "new data for a task in progress is removed with the old",
+        "new data for a running task is deleted when the run finishes",
         "tasks",
         _new_data_finished,
         Simulated(frozenset({"tasks"}), "mixed", "tasks", seconds=_SECONDS),
     ),
     Plant(
         "slots-clock",
-        "a wall clock that was ahead for seconds stops schedules",
+        "schedules stop after the wall clock was ahead for a few seconds",
         "tasks",
         _slots_wait_for_the_wrong_time,
         Simulated(frozenset({"schedules go on"}), "mixed", "tasks", seconds=_SECONDS),
     ),
     Plant(
         "slots-missed",
-        "a slot is left out in silence",
+        "a slot is skipped without being counted",
         "tasks",
         _slots_left_out,
         Simulated(frozenset({"slots"}), "mixed", "tasks", seconds=_SECONDS),
@@ -754,7 +754,7 @@ PLANTS: Final = (
     ),
     Plant(
         "slots-late",
-        "a slot is run though it is too late",
+        "a slot runs after its catch-up window",
         "tasks",
         _late_slots_run,
         Simulated(frozenset({"slots"}), "mixed", "tasks", seconds=_SECONDS),

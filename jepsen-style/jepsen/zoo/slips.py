@@ -41,7 +41,7 @@ def _slip(
 PLANTS: Final = (
     _slip(
         "slip-deposed-clock",
-        "the clock of a deposed leader runs on, and counts when it leads again",
+        "the clock of a deposed leader keeps running, and counts when it is leader again",
         Node,
         "_follow_leadership",
         ("self._cluster_clock.follow()", "pass"),
@@ -49,7 +49,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-stopped-clock",
-        "a time in which the leader stood still counts for deadlines",
+        "time in which the leader was paused counts for deadlines",
         Node,
         "begin_round",
         ("self._cluster_clock.exclude(stood_still)", "pass"),
@@ -57,7 +57,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-late",
-        "deadlines are processed half a second later",
+        "deadlines are processed half a second late",
         Node,
         "_is_due",
         ("deadline_ms <= self", "deadline_ms + 500 <= self"),
@@ -65,7 +65,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-received-file",
-        "a received snapshot has its name before it is synced",
+        "a received snapshot is renamed before it is synced",
         SnapshotReceiver,
         "finish",
         ("file.sync()", "pass"),
@@ -85,7 +85,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-segment",
-        "a segment of the journal is removed although it holds the first entry kept",
+        "a journal segment is removed although it contains the first entry to keep",
         Journal,
         "_remove_old_segments",
         ("segments[0][1] < self._first_kept", "segments[0][1] <= self._first_kept"),
@@ -101,7 +101,7 @@ PLANTS: Final = (
     ),
     _slip(
         "slip-failed-attempts",
-        "attempts that failed are forgotten, though the first may have opened the session",
+        "a lease ignores failed attempts, although the first may have opened the session",
         Call,
         "_succeeded",
         (", *self._open_ms", ""),
