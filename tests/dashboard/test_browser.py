@@ -25,7 +25,7 @@ from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools
 from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
-from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.conftest import Api, MakeApi, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -51,9 +51,14 @@ def _row(page: Page, name: str) -> Locator:
 async def _act(scope: Locator, label: str, message: str) -> None:
     """Press a button, confirm, and wait for a message.
 
-    After another error, confirm again: a cluster on a busy machine can be without a leader for a moment.
+    After another error, confirm again when the node is ready: a cluster on a busy machine can be
+    without a leader for a moment.
     """
     page, dialog = scope.page, scope.page.get_by_role("dialog")
+
+    async def is_ready() -> bool:
+        return bool(await page.evaluate("fetch('readyz').then(response => response.ok)"))
+
     await scope.get_by_role("button", name=label).click()
     for _ in range(30):
         await dialog.get_by_role("button", name=label).click()
@@ -64,7 +69,7 @@ async def _act(scope: Locator, label: str, message: str) -> None:
         text = await result.text_content() or ""
         if message in text or not await dialog.is_visible():
             break
-        await asyncio.sleep(1)
+        await until(is_ready, within_s=60)
     assert message in text
 
 
