@@ -235,7 +235,7 @@ def imported(node: ast.Import | ast.ImportFrom) -> list[str]:
 
 
 def nondeterminism(tree: ast.AST) -> Iterator[tuple[int, str]]:
-    """Return what may differ between nodes: clocks, I/O, fractions, the order of sets."""
+    """Return code that may differ between nodes: clocks, I/O, fractions, the order of sets."""
     for node in ast.walk(tree):
         match node:
             case ast.Import() | ast.ImportFrom(module=str()):

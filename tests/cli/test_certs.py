@@ -57,7 +57,7 @@ def test_a_renewed_authority_keeps_its_certificates_valid(folder: Path) -> None:
 
 
 def verified(folder: Path, name: str, purpose: str) -> str:
-    """Return what openssl says about a certificate."""
+    """Return the output of openssl for a certificate."""
     words = ["openssl", "verify", "-x509_strict", "-purpose", purpose, "-CAfile", "ca.pem"]
     done = subprocess.run(
         [*words, f"{name}.pem"], cwd=folder, capture_output=True, text=True, check=False

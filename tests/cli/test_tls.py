@@ -140,7 +140,7 @@ async def test_an_unknown_authority_is_refused(places: tuple[str, str, str]) -> 
 async def test_a_node_without_tls_is_reported(
     places: tuple[str, str, str],
 ) -> None:
-    """The message says to use http."""
+    """The message suggests http."""
     plain, _, ca = places
     code, out, _ = await finish("status", "--endpoints", plain, "--ca", ca, "--timeout", "1m")
     assert code == 4

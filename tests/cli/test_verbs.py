@@ -1,4 +1,4 @@
-"""What all verbs share: output formats, exit codes, keys and pages."""
+"""Common behaviour of all verbs: output formats, exit codes, keys and pages."""
 
 from __future__ import annotations
 

@@ -167,7 +167,7 @@ async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
 
 
 async def test_a_request_is_repeated_until_the_deadline_without_a_leader() -> None:
-    """Then the error says so."""
+    """The error then reports this."""
     passed_ms = 0
     async with SmallServer() as server:
 

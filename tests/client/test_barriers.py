@@ -1,4 +1,4 @@
-"""Barriers in the SDK: rounds of several sessions, and what is left when one dies."""
+"""Barriers in the SDK: rounds of several sessions, also when one of them expires."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from coterie.testing.served_node import running_node
 
 
 async def test_rounds_begin_and_end_together() -> None:
-    """Nobody begins a round before all have ended the one before."""
+    """No session begins a round before all have ended the previous one."""
     log: list[tuple[int, str]] = []
 
     async def participant(endpoint: str) -> None:
@@ -33,7 +33,7 @@ async def test_rounds_begin_and_end_together() -> None:
 
 
 async def test_finish_waits_until_all_have_left() -> None:
-    """After it, what all have done is done."""
+    """After the barrier, all sessions have completed their work."""
     done: list[str] = []
 
     async def participant(endpoint: str, name: str) -> None:

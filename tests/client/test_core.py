@@ -410,7 +410,7 @@ class TestMeaning:
     def test_problem_documents_become_errors(
         self, status: int, code: str, definite: bool, kind: type[CoterieError]
     ) -> None:
-        """By their code, and as definite as the document says."""
+        """The problem document determines the class, and whether the error is definite."""
         document = {"code": code, "definite": definite, "retryable": False, "title": "t"}
         error = error_of(status, document, "http://a:1")
         assert (type(error), error.code, error.detail) == (kind, code, "t")

@@ -63,7 +63,7 @@ def test_three_renewals_fit_before_the_grace_time(ttl_ms: int) -> None:
     assert 0 < lease.margin_ms * 4 < ttl_ms
     assert 1_000 < lease.grace_at_ms < lease.lost_at_ms < lease.ends_ms
     assert 1_000 + 3 * lease.interval_ms <= lease.grace_at_ms
-    # Only a renewal reports what an operator took away.
+    # Only a renewal reports the grants that an operator has released.
     assert lease.interval_ms <= 5_000
 
 

@@ -403,7 +403,7 @@ async def test_durations_are_checked_when_they_are_passed(client: Client) -> Non
 
 
 async def test_a_session_has_to_be_opened_once() -> None:
-    """The error messages say how."""
+    """The error messages explain how."""
     async with running_node() as place, Client(place.endpoint) as client:
         session = client.session()
         assert session.state == "free"

@@ -481,7 +481,7 @@ async def test_values_that_json_would_change_are_rejected(client: Any, value: An
 
 
 async def test_a_dict_that_would_be_read_as_bytes_is_rejected(client: Any) -> None:
-    """With a message that says so."""
+    """The message gives the reason."""
     with pytest.raises(ValueError, match="would be read as bytes"):
         await client.tube("things").put({"base64": "AAAA"})
 

@@ -62,7 +62,7 @@ def test_it_has_a_numeric_user() -> None:
 
 
 def test_the_node_receives_signals() -> None:
-    """There is no shell in between, and the command is valid."""
+    """It runs without a shell, and the command is valid."""
     program = json.loads(last("ENTRYPOINT")) + json.loads(last("CMD"))
     assert program == ["coterie", "serve"]
     command.make_context("serve", program[2:])

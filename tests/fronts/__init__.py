@@ -1,1 +1,1 @@
-"""The fronts, against the specifications of the systems they stand for."""
+"""The fronts, against the specifications of the systems that they replace."""

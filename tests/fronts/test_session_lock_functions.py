@@ -93,7 +93,7 @@ async def test_every_session_has_a_share() -> None:
 
 
 async def test_tasks_per_session_limits_new_tasks() -> None:
-    """Zero and less assign none; the session keeps its tasks. With NULL, there is no limit."""
+    """Zero and less assign none; the session keeps its tasks. NULL means no limit."""
     _, calls = made()
     session = await calls.start_session()
     await put(calls, 4)

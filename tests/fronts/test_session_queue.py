@@ -394,7 +394,7 @@ class TestTokens:
         ],
     )
     def test_only_hs256_is_valid(self, header: Any) -> None:
-        """Whatever the header says."""
+        """Regardless of the header."""
         with pytest.raises(TokenInvalid):
             verify(signed({"sub": 3}, header), KEY, now_ms=NOW_S * 1000)
 

@@ -131,7 +131,7 @@ class TestNew:
         ],
     )
     async def test_accepts_durations_and_days(self, api: Asker, text: str, ms: int) -> None:
-        """As the README says, 0 disables a timeout; a negative one ends immediately."""
+        """As in sync's README, 0 disables a timeout; a negative one ends immediately."""
         fifo = await made(api, f"?accept_timeout={text}")
         assert info(api, fifo).accept_timeout_ms == ms
 
@@ -482,7 +482,7 @@ class TestTimeouts:
         assert got.said == (404, "ticket not found\n")
 
     async def test_zero_is_no_timeout(self, api: Asker) -> None:
-        """As the README says."""
+        """As in sync's README."""
         fifo = await made(api, "?accept_timeout=0&done_timeout=0&unused_destroy_timeout=0")
         first, second = await taken(api, fifo), await taken(api, fifo)
         api.node.advance(1_000 * HOUR_MS)

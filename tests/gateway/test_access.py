@@ -1,4 +1,4 @@
-"""Access control over HTTP: who may send which request."""
+"""Access control over HTTP: the rights that each request needs."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
             name = f"{route.method} {route.path}"
             for caller in () if name in OWN or route.is_open else (nobody, eve):
                 if caller is eve and (name == "POST /v1/sessions" or example.streams):
-                    # Whoever may use anything may have sessions. Streams show only what she may read.
+                    # Any right to use an object allows sessions. Streams show only readable objects.
                     continue
                 for request in requests:
                     got = await caller.call(*request)
@@ -198,7 +198,7 @@ async def test_idempotency_keys_belong_to_their_principal(make_api: MakeApi) -> 
 
 
 async def test_clients_cannot_choose_the_principal_of_a_key(make_api: MakeApi) -> None:
-    """In the state, it stands after a space. A key can have any length that is allowed without tokens."""
+    """In the state, it follows a space. A key can have any length that is allowed without tokens."""
     api, root = await guarded(make_api)
     ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
     mark = Principal("bob", ()).mark
@@ -334,7 +334,7 @@ async def test_long_cbor_messages_need_a_valid_token(make_api: MakeApi) -> None:
 
 
 async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:
-    """The client then connects again, and gets what it may see now."""
+    """The client then connects again, and gets the events that its new rights allow."""
     api, root = await guarded(make_api)
     ann = await client(root, "ann", "read *")
     url = f"http://{api.host}:{api.port}/v1/watch?after=0"

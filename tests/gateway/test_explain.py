@@ -73,7 +73,7 @@ async def test_explain_objects_that_are_not_available(api: Api) -> None:
 
 
 async def test_explain_a_shared_lock(api: Api) -> None:
-    """The explanation is for exclusive mode, and says that shared mode would be granted."""
+    """The explanation is for exclusive mode, and mentions that shared mode would be granted."""
     ann, bob = await api.open(), await api.open()
     await api.post("/v1/locks/a/acquire", {"session": ann, "mode": "shared"})
     (want,) = (await api.get(f"/v1/explain?session={bob}&want=/locks/a")).body["wants"]

@@ -370,7 +370,7 @@ class TestRemove:
         assert got.body["refused"][0]["code"] == "task_not_found"
 
     async def test_delete_a_pool(self, api: Api) -> None:
-        """Workers are told by their next request."""
+        """Workers learn of it from their next response."""
         session = await api.open()
         await put(api, "a", "b")
         await work(api, session)

@@ -377,7 +377,7 @@ class Cluster(LocalCluster):
     async def agree(self) -> ClusterState:
         """Wait until all nodes have applied the same entries, and check that their state is equal.
 
-        There must be no requests meanwhile.
+        No client may send requests meanwhile.
         """
 
         async def level() -> ClusterState | None:

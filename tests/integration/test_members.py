@@ -45,7 +45,7 @@ async def until_told(cluster: Cluster, name: str, words: str) -> None:
 
 
 async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> None:
-    """No acknowledged grant is lost, and the removed nodes say so."""
+    """No acknowledged grant is lost, and the removed nodes report their removal."""
     async with started(tmp_path / "cluster", snapshot_entries=100) as cluster:
         async with Load(cluster, clients=6, locks=3, asked=("n3",)) as load:
             await load.grow(200)

@@ -1,4 +1,4 @@
-"""What an operator sees of a running cluster: readiness, ages, logs."""
+"""The status of a running cluster for operators: readiness, ages, logs."""
 
 from __future__ import annotations
 

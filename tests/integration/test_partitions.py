@@ -251,7 +251,7 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
 
 
 async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> None:
-    """Each node receives from one node, and sends to the other one. There is no majority."""
+    """Each node receives from one node, and sends to the other one. No node has a majority."""
     lock = "ring"
     session = await cluster.open_session("n1")
     held = await hold(cluster, "n1", lock, session)

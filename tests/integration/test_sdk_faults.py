@@ -1,4 +1,4 @@
-"""What a program observes during each fault, with both clients.
+"""The events that a program observes during each fault, with both clients.
 
 The program is `sdk_witness.py`, and the faults are in `sdk_faults.py`, which also measures times.
 These tests only check the order of events.

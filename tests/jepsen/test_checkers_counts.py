@@ -59,7 +59,7 @@ def test_one_unit_too_many_is_found(story: Story) -> None:
 
 
 def test_a_limit_that_sinks_takes_nothing_away(story: Story) -> None:
-    """Existing grants remain, but there are no new ones above the limit."""
+    """Existing grants remain, but new ones must not exceed the limit."""
     story.did("semaphore.set", "s", {"limit": 2}, limit=2)
     take(story, "a", 5, 2)
     story.did("semaphore.set", "s", {"limit": 1}, limit=1)

@@ -38,7 +38,7 @@ def test_attempts_of_one_request_are_one_call() -> None:
 
 
 def test_a_request_without_an_answer_by_the_cluster_is_open_if_any_attempt_is() -> None:
-    """A refusal by a node says nothing about earlier attempts."""
+    """A refusal by a node proves nothing about earlier attempts."""
     story = Story()
     story.was_refused("job.put", "t", "no_leader", request_id="r")
     (call,) = calls(story.lines)

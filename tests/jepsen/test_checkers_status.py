@@ -220,5 +220,5 @@ def test_a_read_now_and_then_is_service_enough() -> None:
 
 
 def test_without_looks_nothing_is_decided() -> None:
-    """There were no reports."""
+    """The history contains no status."""
     assert STATUS.check([]).valid is None

@@ -200,7 +200,7 @@ async def test_a_patient_client_asks_other_nodes_under_the_same_key() -> None:
 
 
 async def test_a_sure_failure_after_an_open_attempt_stays_open() -> None:
-    """The current lack of a leader says nothing about earlier attempts."""
+    """The current lack of a leader proves nothing about earlier attempts."""
     no_leader = (503, problem("no_leader", definite=True))
     async with asking(n1=Scripted(DROP, no_leader)) as client:
         reply = await call(client, "job.put", "mail", retry_s=0.2, body="b")

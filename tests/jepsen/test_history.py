@@ -24,7 +24,7 @@ def test_an_operation_is_an_invoke_and_its_completion() -> None:
 
 
 def test_what_nobody_knows_is_open_for_ever() -> None:
-    """An info and a missing completion both mean that there is no end."""
+    """An info and a missing completion both leave the operation open."""
     recorder = Recorder()
     first, second = recorder.process(), recorder.process()
     recorder.note(first, Type.INVOKE, "put", "mail")

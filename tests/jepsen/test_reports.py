@@ -123,7 +123,7 @@ def test_a_page_is_well_formed_and_asks_nobody(operations: int) -> None:
 
 
 def test_the_style_and_the_script_name_no_address() -> None:
-    """There is no URL, not even as a namespace."""
+    """The page contains no URL, not even as a namespace."""
     for name in ("report.css", "report.js"):
         source = (html.ASSETS / name).read_text()
         assert "http:" not in source and "https:" not in source and "url(" not in source

@@ -32,11 +32,11 @@ from tests.machine.walk import LATE, Asker
 from tests.machine.walk import Walk as LockWalk
 
 NOT_ALONE = (OpenSession, Abandon, Batch)
-"""What walks draw themselves, and what stands in no batch."""
+"""Commands that the walk generates itself, and commands that a batch cannot contain."""
 
 
 class AllWalk:
-    """One random entry after the other, of one node with several lives."""
+    """Generates random entries of one node, which restarts several times."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -64,7 +64,7 @@ class AllWalk:
         """Move both clocks, often to just before or after something is due."""
         rng, before = self.rng, self.now_ms
         deadline, due = machine.next_deadline_ms(), machine.next_wall_ms()
-        # With timers of all kinds, time would fly if each of them were looked at.
+        # There are many timers: moving to each of them would advance the time too fast.
         if deadline is not None and rng.random() < 0.1:
             self.now_ms = max(self.now_ms, deadline + rng.choice((-1, 0, 0, 1)))
         else:
@@ -76,7 +76,7 @@ class AllWalk:
             self.wall_ms = max(0, self.wall_ms + rng.choice((-500, 500)))
 
     def batch(self, machine: Machine) -> LogEntry:
-        """The next entry, its time passed already."""
+        """Return the next entry; the clocks have already been moved."""
         rng = self.rng
         if rng.random() < 0.01:
             self.boot, self.seq, self.parked = self.boot + 1, 0, []
@@ -84,13 +84,13 @@ class AllWalk:
         return self.of(requests)
 
     def of(self, requests: Sequence[LogRequest]) -> LogEntry:
-        """An entry with these requests."""
+        """Return an entry with these requests."""
         ack = max(1, min([self.seq - 30, *self.parked])) if self.seq > 30 else 1
         groups = (Group(Origin("n1", self.boot), ack, tuple(requests)),) if requests else ()
         return LogEntry(self.now_ms, self.wall_ms, groups)
 
     def request(self, machine: Machine, command: Command | None = None) -> LogRequest:
-        """A new request: sometimes a repeat under its key."""
+        """Return a new request, which is sometimes a retry with the same key."""
         rng = self.rng
         self.seq += 1
         if command is None and self.keyed and rng.random() < 0.1:
@@ -106,7 +106,7 @@ class AllWalk:
         return LogRequest(self.seq, command)
 
     def any_command(self, machine: Machine) -> Command:
-        """Something to do, as it comes out of the log."""
+        """Return a random command, as decoded from the log."""
         rng = self.rng
         dice = rng.random()
         command: Command
@@ -129,11 +129,11 @@ class AllWalk:
         return wire.decode(wire.encode(command))
 
     def of_a_primitive(self, machine: Machine) -> Command:
-        """What one of the walks draws."""
+        """Return a random command from the walk of one primitive."""
         while True:
             number = self.rng.randrange(len(self.others) + 2)
             if self.rng.random() < 0.03:
-                # As only the front of ticketd asks.
+                # Only the front of ticketd sends such commands.
                 kind = self.rng.choice((LockResource, UnlockResource))
                 command = kind(self.rng.choice(self.sessions), self.rng.choice(("bolt", "seats")))
             elif number == 0:
@@ -142,7 +142,7 @@ class AllWalk:
                 command = self.tasks.command(machine)
             else:
                 walk = self.others[number - 2]
-                # Ids of tickets are made of it, and drawn ones are never the same.
+                # Ticket ids are derived from it, and real random values never repeat.
                 self.drawn += 1
                 walk.seq = self.drawn
                 command = walk.command()
@@ -150,7 +150,7 @@ class AllWalk:
                 return command
 
     def several(self, machine: Machine) -> Batch:
-        """A batch; of an all-or-nothing one each command could stand alone in it."""
+        """Return a batch; each command of an atomic batch is allowed in one."""
         is_atomic = self.rng.random() < 0.6
         commands: list[Command] = []
         large = 0
@@ -166,7 +166,7 @@ class AllWalk:
         return Batch(tuple(commands), is_atomic)
 
     def read(self, answers: list[RequestOutcome]) -> None:
-        """Learn from the answers."""
+        """Store ids and tokens from the outcomes."""
         more: list[RequestOutcome] = []
         for answer in answers:
             seq, outcome = answer.request.seq, answer.outcome

@@ -1,4 +1,4 @@
-"""Barriers once more, written to be obviously right: flat lists, searched anew at each step."""
+"""A simple model of barriers: flat lists, which are searched in each step."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class BarrierModel(Naive):
         return [wait for wait in self.places(name) if wait.wants == wants]
 
     def is_used(self, name: str) -> bool:
-        """Return whether somebody is inside or waits to be."""
+        """Return whether a session is inside or waits to enter."""
         return bool(self.of(name) or self.queue(name, ENTER))
 
     def incomplete(self, name: str, session: str) -> Outcome:
@@ -90,7 +90,7 @@ class BarrierModel(Naive):
         return self.wait(seq, command, ENTER)
 
     def wait(self, seq: int, command: EnterBarrier | LeaveBarrier, wants: str) -> Outcome:
-        """Wait, beside an earlier request of the session for the same."""
+        """Start a wait; it shares the queue entry of an equal request of the session."""
         queue = self.queue(command.name, wants)
         old = next((wait for wait in queue if wait.session == command.session), None)
         return self.park(seq, command.name, command.session, command.wait_ms, wants, old)
@@ -137,7 +137,7 @@ class BarrierModel(Naive):
         return 1
 
     def too_late(self, wait: NaiveWait) -> Outcome:
-        """Say who is missing, or how many remain."""
+        """Report the missing sessions, or the number that remain."""
         if wait.wants == LEAVE:
             return BarrierLeft(wait.name, self.inside(wait.name))
         return self.incomplete(wait.name, wait.session)

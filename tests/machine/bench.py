@@ -1,4 +1,4 @@
-"""What a command costs the machine: printed, not asserted. Run `python -m tests.machine.bench`."""
+"""Print the cost of commands in the state machine. Run `python -m tests.machine.bench`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Bench:
         return LogEntry(self.machine.now_ms + 1, 0, (Group(Origin("n1", 1), first, requests),))
 
     def apply(self, batch: LogEntry) -> list[Outcome]:
-        """Apply one entry and give the outcomes."""
+        """Apply one entry and return the outcomes."""
         return [a.outcome for a in self.machine.apply(self.machine.index + 1, batch)]
 
     def open(self, count: int) -> list[str]:
@@ -51,7 +51,7 @@ class Bench:
         return ids
 
     def acquire(self, sessions: Sequence[str]) -> list[ReleaseLock]:
-        """Give each session a lock of its own; returns the way back."""
+        """Give each session its own lock; return the commands that release them."""
         back: list[ReleaseLock] = []
         for start in range(0, len(sessions), 1000):
             commands = [
@@ -141,7 +141,7 @@ def commands() -> None:
             made.append(AcquireLock(session, "door", wait_ms=10**9))
         return made
 
-    # Of each pair one grants to the next of 999 waiters, the other queues behind them.
+    # In each pair, the release grants the lock to one of 999 waiters, and the acquire waits.
     timed("hand over among 1,000, each", crowd, hand_over)
 
 

@@ -1,4 +1,4 @@
-"""What fifos and waiting rooms cost: printed, not asserted.
+"""Print the cost of FIFO queues and waiting rooms.
 
 Run `python -m tests.machine.bench_fifos`.
 """
@@ -23,7 +23,7 @@ PER_FIFO = 100_000
 
 
 def filled(tickets: int) -> Bench:
-    """A machine with so many tickets, at most 100,000 in a fifo."""
+    """Return a machine with this number of tickets, at most 100,000 in a fifo."""
     bench = Bench()
     fifos = -(-tickets // PER_FIFO)
     for number in range(fifos):
@@ -52,7 +52,7 @@ def timed(name: str, bench: Bench, make: Callable[[int], Sequence[Command]]) -> 
 
 
 def fifos(tickets: int) -> None:
-    """Take a ticket, ask for its turn, and whole turns, among so many tickets."""
+    """Measure joins, waits and whole turns with this number of tickets."""
     gc.collect()
     bench = filled(tickets)
     print(f"among {tickets:,} tickets")
@@ -79,7 +79,7 @@ def fifos(tickets: int) -> None:
 
 
 def rooms(joined: int) -> None:
-    """Join a room in which so many have joined."""
+    """Measure joins of a room that has this number of visitors."""
     bench = Bench()
     bench.apply(bench.batch([SetRoom("r", 10, 1000, 2)]))
     for _ in range(joined // 1000):

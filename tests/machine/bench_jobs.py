@@ -1,6 +1,6 @@
-"""What jobs cost the machine: printed, not asserted. Run `python -m tests.machine.bench_jobs 1000000`.
+"""Print the cost of jobs in the state machine. Run `python -m tests.machine.bench_jobs 1000000`.
 
-Times are of the process, so that other work on the machine shows less.
+Times are CPU times, so that other processes affect them less.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Bench:
         self.seq = 0
 
     def apply(self, made: Sequence[Command]) -> tuple[list[Outcome], float]:
-        """Apply one entry as it comes off the wire; its outcomes, and how long it took."""
+        """Decode and apply one entry; return its outcomes and the duration."""
         first, self.seq = self.seq + 1, self.seq + len(made)
         fresh = [commands.decode(commands.encode(command)) for command in made]
         requests = tuple(LogRequest(first + place, command) for place, command in enumerate(fresh))
@@ -42,7 +42,7 @@ class Bench:
         return [answer.outcome for answer in answers], time.process_time() - start
 
     def timed(self, what: str, make: Callable[[int], Command], count: int) -> list[Outcome]:
-        """Print what a command costs when so many are done; gives the outcomes of a sample."""
+        """Print the cost of one of many commands; return the outcomes of a sample."""
         outcomes: list[Outcome] = []
         spent_s = longest_s = 0.0
         for first in range(0, count, PER_ENTRY):
@@ -64,12 +64,12 @@ def resident_bytes() -> int:
 
 
 def body(number: int) -> bytes:
-    """Sixty-four bytes of its own."""
+    """Return a unique body of 64 bytes."""
     return b"%064d" % number
 
 
 def run(count: int) -> None:
-    """Put so many delayed jobs, and see what everything costs beside them."""
+    """Put this number of delayed jobs, and then measure the other commands."""
     bench = Bench(count)
     before = resident_bytes()
     bench.timed(
@@ -92,7 +92,7 @@ def run(count: int) -> None:
 
 
 def saved(bench: Bench) -> None:
-    """Print what a snapshot costs, and what happens when all jobs are due at once."""
+    """Print the cost of a snapshot, and of all jobs becoming due at once."""
     count, machine = bench.count, bench.machine
     chunks: list[bytes] = []
     start = last = time.process_time()

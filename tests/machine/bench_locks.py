@@ -1,4 +1,4 @@
-"""What several locks, batches and explanations cost. Run `python -m tests.machine.bench_locks`."""
+"""Print the cost of several locks, batches and explanations. Run `python -m tests.machine.bench_locks`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROUNDS = 50
 
 def timed(name: str, machine: Machine, count: int, work: Callable[[], object]) -> None:
     """Print µs for one of `count` things that `work` does."""
-    # What is there already is not what is measured.
+    # Exclude the existing objects from the measurement.
     gc.collect()
     gc.freeze()
     start = time.process_time()
@@ -29,7 +29,7 @@ def timed(name: str, machine: Machine, count: int, work: Callable[[], object]) -
 
 
 def pairs(around: int) -> None:
-    """Two locks taken and given back in one step, while others are held."""
+    """Two locks are acquired and released together, while others are held."""
     bench = Bench()
     ids = bench.open(max(around // 1000, 100))
     for start in range(0, around, 1000):

@@ -1,4 +1,4 @@
-"""What pools of tasks cost: printed, not asserted. Run `python -m tests.machine.bench_tasks`."""
+"""Print the cost of pools of tasks. Run `python -m tests.machine.bench_tasks`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HOUR_MS = 3_600_000
 
 
 def fill(bench: Bench, count: int, schedule: Schedule | None) -> list[str]:
-    """Put tasks into as many pools as it takes; gives the pools."""
+    """Put tasks into as many pools as necessary; return the pools."""
     pools = [f"p{number}" for number in range(-(-count // TASKS_PER_POOL_MAX))]
     for start in range(0, count, 1_000):
         pool = pools[start // TASKS_PER_POOL_MAX]
@@ -44,7 +44,7 @@ def timed(name: str, bench: Bench, commands: Sequence[Command]) -> list[Outcome]
 
 
 def costs(count: int) -> None:
-    """Cost of each command with so many tasks around."""
+    """Cost of each command with this number of tasks."""
     print(f"{count:,} tasks")
     bench = Bench()
     sessions = bench.open(SESSIONS)
@@ -66,7 +66,7 @@ def costs(count: int) -> None:
 
 
 def slots(count: int) -> None:
-    """Cost of slots with so many scheduled tasks around."""
+    """Cost of slots with this number of scheduled tasks."""
     print(f"{count:,} scheduled tasks")
     bench = Bench()
     schedule = Schedule(HOUR_MS, 0, "", "", SKIP, 60_000, 0)
@@ -118,7 +118,7 @@ def memory(count: int = 100_000) -> None:
 
 
 def snapshots(count: int) -> None:
-    """Time to dump and load, and the longest steps there are: a whole pool at once."""
+    """Time to dump and load, and of the longest steps, which change a whole pool."""
     bench = Bench()
     ids = bench.open(SESSIONS)
     fill(bench, count, None)

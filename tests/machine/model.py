@@ -329,7 +329,7 @@ class Model:
             self.look.extend(self.end(session))
             return
         served = [w for w in self.waits if w.arrival == wait.arrival]
-        # Their place is theirs no longer: they do not hope for what they are being given.
+        # Remove their queue entry first: they no longer wait for the locks that they get.
         for each in served:
             self.waits.remove(each)
         granted = self.grant_all(session.id, wait.wants, wait.note)

@@ -222,7 +222,7 @@ class Naive:
     # Methods of the primitive.
 
     def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
-        """Carry a command of the primitive out; names that may have become grantable go to
+        """Execute a command of the primitive; add the objects that may now be granted to
         `freed`.
         """
         raise NotImplementedError

@@ -21,7 +21,7 @@ class Returns:
         self.places = self.places[-limits.LEFT_PLACES_MAX :]
 
     def arrival(self, owner: str, thing: object, new: int, now_ms: int) -> tuple[int, int]:
-        """Arrival and beginning of who asks now."""
+        """Return the arrival number and the start time for a new request."""
         own = [
             (arrival, since_ms)
             for who, what, arrival, since_ms, until_ms in self.places
@@ -30,5 +30,5 @@ class Returns:
         return min(own, default=(new, now_ms))
 
     def came(self, arrival: int) -> None:
-        """Its owner stands there again, or was served at once."""
+        """Drop a position: its owner is in the queue again, or was served at once."""
         self.places = [place for place in self.places if place[2] != arrival]

@@ -1,4 +1,4 @@
-"""Semaphores once more, written to be obviously right: flat lists, searched anew at each step."""
+"""A simple model of semaphores: flat lists, which are searched in each step."""
 
 from __future__ import annotations
 
@@ -83,15 +83,15 @@ class SemaphoreModel(Naive):
         return sum(g.units for g in self.holders(name))
 
     def line(self, name: str) -> list[NaiveWait]:
-        """Who waits, in queue order; `wants` is (units, priority, note)."""
+        """Return the waiters in queue order; `wants` is (units, priority, note)."""
         return sorted(self.places(name), key=lambda w: (w.wants[1], w.arrival))
 
     def ahead(self, name: str, priority: int, arrival: int) -> int:
-        """How many stand before (priority, arrival)."""
+        """Return the number of waiters ahead of (priority, arrival)."""
         return sum((w.wants[1], w.arrival) < (priority, arrival) for w in self.line(name))
 
     def is_impossible(self, name: str, units: int) -> bool:
-        """More than there are at all, of a semaphore that is not closed."""
+        """Return whether the units exceed the limit of a semaphore that is not closed."""
         return self.limits[name] != 0 and units > self.limits[name]
 
     def oldest(self, name: str) -> tuple[str | None, int, int | None]:
@@ -101,7 +101,7 @@ class SemaphoreModel(Naive):
         return None, 0, None
 
     def full(self, name: str, units: int, priority: int, arrival: int) -> SemaphoreFull:
-        """The refusal for one who stands, or would stand, at (priority, arrival)."""
+        """Return the refusal for a request at (priority, arrival)."""
         holder, held_for_ms, token = self.oldest(name)
         return SemaphoreFull(
             name=name,
@@ -118,7 +118,7 @@ class SemaphoreModel(Naive):
         )
 
     def grant(self, name: str, session: str, units: int, note: str | None) -> UnitsGranted:
-        """Hand units out."""
+        """Grant units."""
         token = self.next_token()
         self.grants.append(ModelGrant(name, session, token, units, self.time_ms, note))
         return UnitsGranted(name, session, token, units)
@@ -182,7 +182,7 @@ class SemaphoreModel(Naive):
         return self.park(seq, name, session.id, command.wait_ms, (units, priority, command.note))
 
     def set(self, command: SetSemaphore, freed: list[str]) -> Outcome:
-        """Make or resize."""
+        """Create or resize a semaphore."""
         name, previous = command.name, self.limits.get(command.name)
         self.limits[name] = command.limit
         freed.append(name)
@@ -197,7 +197,7 @@ class SemaphoreModel(Naive):
         )
 
     def delete(self, name: str) -> Outcome:
-        """Delete an idle one."""
+        """Delete an idle semaphore."""
         if name not in self.limits:
             return SemaphoreNotFound(name)
         if self.holders(name) or self.line(name):
@@ -207,7 +207,7 @@ class SemaphoreModel(Naive):
         return SemaphoreDeleted(name)
 
     def release(self, session: str, command: ReleaseSemaphore, freed: list[str]) -> Outcome:
-        """Give a grant back."""
+        """Release a grant."""
         name, token = command.name, command.token
         holders = self.holders(name)
         for grant in holders:

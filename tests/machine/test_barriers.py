@@ -77,7 +77,7 @@ def test_a_session_that_asks_twice_counts_once() -> None:
 
 
 def test_a_wait_that_times_out_is_refused_with_the_reason() -> None:
-    """It says how many were there, and changes nothing."""
+    """The refusal has the number of sessions that still wait; no round begins."""
     drive, (a, b, _) = gate()
     drive.ask(enter(a, wait_ms=100), enter(b, wait_ms=50), now_ms=0)
     assert drive.at(50) == [BarrierIncomplete(GATE, 3, 1, 0)]
@@ -86,7 +86,7 @@ def test_a_wait_that_times_out_is_refused_with_the_reason() -> None:
 
 
 def test_all_leave_when_the_last_one_does() -> None:
-    """Those who wait are answered then; the next round may have another size."""
+    """Waiting requests then get their outcomes; the next round may have another size."""
     drive, (a, b, _) = gate()
     drive.ask(enter(a, 2), enter(b, 2))
     assert drive.one(leave(drive, a)) == BarrierLeft(GATE, 1)
@@ -144,7 +144,7 @@ def test_the_next_round_begins_when_the_last_one_is_over() -> None:
 
 
 def test_a_session_that_ends_holds_nobody_up() -> None:
-    """Inside it counts as one that has left; outside it is missing."""
+    """A member counts as having left; a waiter no longer counts for the next round."""
     drive, (a, b, c) = gate()
     drive.ask(enter(a, 2), enter(b, 2))
     drive.ask(leave(drive, a, 500), enter(c, 2))
@@ -155,14 +155,14 @@ def test_a_session_that_ends_holds_nobody_up() -> None:
 
 
 def test_sessions_must_agree_on_the_size() -> None:
-    """Otherwise some would wait for ever."""
+    """Otherwise, some sessions would wait forever."""
     drive, (a, b, _) = gate()
     drive.ask(enter(a, 3))
     assert drive.one(enter(b, 2)) == BarrierSizeDiffers(GATE, 2, 3)
 
 
 def test_shows_members_and_waiters() -> None:
-    """Since when, and who has left."""
+    """The view has the start of the round, and the members that have left."""
     drive, (a, b, c) = gate()
     drive.ask(enter(a, 2), enter(b, 2), now_ms=10)
     drive.ask(leave(drive, b), enter(c, 2, 500), now_ms=20)
@@ -201,7 +201,7 @@ class BarrierStroll(Stroll):
 
 @pytest.mark.parametrize("number", range(scaled(20)))
 def test_barriers_answer_as_the_model_does(number: int, seed: int) -> None:
-    """Every answer, position and deadline is the one of the plain model, also after a snapshot."""
+    """All outcomes, positions and deadlines equal those of the model, also after a snapshot."""
     walk = BarrierStroll(random.Random(seed * 10_000 + number))
     machine, model = Machine(), BarrierModel()
     for entry in range(150):

@@ -33,7 +33,7 @@ def test_pops_in_order_of_deadline_kind_and_order() -> None:
 
 
 def test_is_due_at_its_deadline_and_not_before() -> None:
-    """One millisecond before, nothing; at the deadline, it is due."""
+    """It is due at the deadline, and not one millisecond before."""
     deadlines, timer = Deadlines(), Timer(100)
     deadlines.arm(SESSION_ENDS, 1, timer)
     assert deadlines.pop_due(99) is None
@@ -43,7 +43,7 @@ def test_is_due_at_its_deadline_and_not_before() -> None:
 
 
 def test_a_renewed_timer_is_due_at_its_new_deadline_only() -> None:
-    """Renewing is an assignment: the old entry neither fires nor shows."""
+    """After a renewal, the old deadline does not fire and is not reported."""
     deadlines, timer = Deadlines(), Timer(100)
     deadlines.arm(SESSION_ENDS, 1, timer)
     timer.deadline_ms = 250
@@ -101,7 +101,7 @@ def test_dead_entries_are_swept_when_they_are_the_larger_part() -> None:
 
 
 def test_agrees_with_a_sorted_list(rng: random.Random) -> None:
-    """Whatever is armed, renewed, disarmed and popped, a list sorted anew says the same."""
+    """After random operations, the heap has the same order as a sorted list."""
     deadlines = Deadlines()
     armed: list[tuple[int, Timer]] = []
     now_ms = 0

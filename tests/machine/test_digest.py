@@ -10,7 +10,7 @@ from tests.machine.drive import Drive
 
 
 def test_changes_with_every_entry_even_an_empty_one() -> None:
-    """Each entry leaves its mark."""
+    """Each entry changes the digest."""
     drive = Drive()
     seen = {drive.machine.digest}
     for _ in range(5):
@@ -21,7 +21,7 @@ def test_changes_with_every_entry_even_an_empty_one() -> None:
 
 
 def test_a_skipped_entry_leaves_no_mark() -> None:
-    """Only the position moves: nothing happened."""
+    """An entry without an effect changes only the position."""
     drive = Drive()
     before = drive.machine.digest
     drive.machine.skip(4)
@@ -29,7 +29,7 @@ def test_a_skipped_entry_leaves_no_mark() -> None:
 
 
 def test_shows_one_different_answer_for_ever() -> None:
-    """Two machines that once answered differently never agree again."""
+    """After one different outcome, the digests stay different."""
     one, other = Drive(), Drive()
     for drive in (one, other):
         (session,) = drive.open(1000)
@@ -42,7 +42,7 @@ def test_shows_one_different_answer_for_ever() -> None:
 
 
 def test_covers_index_time_token_and_answers() -> None:
-    """Each part of what an entry did counts."""
+    """Each effect of an entry changes the digest."""
     base = digest.after_entry(digest.START, 1, 2, 3, ["a"])
     others = {
         digest.after_entry(b"\x01" * 8, 1, 2, 3, ["a"]),
@@ -56,7 +56,7 @@ def test_covers_index_time_token_and_answers() -> None:
 
 
 def test_full_digest_sees_what_no_answer_told_yet() -> None:
-    """A state that was changed behind the log's back is seen, though nobody asked about it."""
+    """A change that did not come from the log is detected, even if no command reads it."""
     one, other = Drive(), Drive()
     for drive in (one, other):
         (id,) = drive.open(1000)
@@ -69,7 +69,7 @@ def test_full_digest_sees_what_no_answer_told_yet() -> None:
 
 
 def test_full_digest_knows_where_a_row_ends() -> None:
-    """The same bytes in other rows are another state."""
+    """The same bytes, divided into other rows, have another digest."""
     assert digest.of_rows([["ab"], ["c"]], _join) != digest.of_rows([["a"], ["bc"]], _join)
 
 

@@ -286,9 +286,9 @@ def test_bounds_hide_and_say_so(bound: str, most: int, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("number", range(scaled(6)))
 def test_whatever_happens_can_be_explained_and_changes_nothing(number: int, seed: int) -> None:
-    """Every session of a machine that everything is asked of, with what it waits for and does not.
+    """Check the explanation of every session during a random walk of all primitives.
 
-    A likely deadlock is a circle indeed: each of its members waits, and the next one is in its way.
+    A likely deadlock is a real cycle: each of its sessions waits, and is blocked by the next one.
     """
     walk, machine = AllWalk(random.Random(seed * 1000 + number)), Machine(level=LEVEL)
     for index in range(1, 121):

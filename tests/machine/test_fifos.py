@@ -249,7 +249,7 @@ class TestTimeouts:
         assert drive.machine.next_deadline_ms() == 10 + 2 * DONE
 
     def test_zero_means_no_timeout(self) -> None:
-        """There are no timers, and everything stays."""
+        """No timer is set, and nothing is removed."""
         drive = fifo("a", "b", wait=0, accept=0, done=0, unused=0)
         drive.ask(AwaitTurn("q", "b", limits.LENGTH_MS_MAX))
         assert drive.machine.next_deadline_ms() == limits.LENGTH_MS_MAX

@@ -47,7 +47,7 @@ class FifoWalk:
         self.again: Command | None = None
 
     def entry(self, next_deadline_ms: int | None) -> list[tuple[int, Command]]:
-        """What is asked next, and when."""
+        """Return the next commands and their time."""
         rng = self.rng
         if next_deadline_ms is not None and rng.random() < 0.4:
             self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
@@ -56,9 +56,9 @@ class FifoWalk:
         asked = []
         for _ in range(rng.choice((0, 1, 1, 2, 4))):
             self.seq += 1
-            # As the log has it: every command fits through the wire.
+            # Encode and decode every command, as the log does.
             command = self.again if self.again and rng.random() < 0.3 else self.command()
-            # Several wait on one ticket, and several of those turn out to be gone.
+            # Several requests wait for one ticket, and some of their clients have disconnected.
             self.again = command if isinstance(command, AwaitTurn | ReturnTurn) else None
             asked.append((self.seq, commands.decode(commands.encode(command))))
         return asked

@@ -363,7 +363,7 @@ def held_commands(job: int, token: int) -> list[Command]:
 
 class TestBuried:
     def test_kick_buried_jobs_in_order(self) -> None:
-        """Delayed jobs are only kicked if there are no buried ones."""
+        """Delayed jobs are only kicked if no job is buried."""
         drive = Drive()
         drive.ask(put(), put(), put(delay_ms=900), put(delay_ms=800), now_ms=0)
         first, second = taken(drive, limit=2)

@@ -1,4 +1,4 @@
-"""Jobs against a plain model and against their laws, on thousands of random entries.
+"""Jobs against a simple model, and against their invariants, with random log entries.
 
 A failing walk prints its number; `--seed N` shifts all walks to other ones.
 """
@@ -138,11 +138,11 @@ class Walk:
         )
 
     def wall_ms(self) -> int:
-        """What the leader's wall clock shows."""
+        """Return the wall time of the leader."""
         return self.now_ms + self.offset_ms
 
     def date(self) -> dict[str, Any]:
-        """When a job is ready, by the wall clock, or not."""
+        """Return a random wall time for a job, or none."""
         dice = self.rng.random()
         if dice < 0.15:
             return {"at_ms": self.wall_ms() + self.rng.choice((-10, 0, 5, 150, 500))}
@@ -167,7 +167,7 @@ class Walk:
         )
 
     def read(self, told: list[tuple[int, Outcome]]) -> None:
-        """Learn from the answers."""
+        """Store ids and tokens from the outcomes."""
         for _, outcome in told:
             if isinstance(outcome, SessionOpened):
                 self.sessions = [*self.sessions[-4:], outcome.session]
@@ -178,7 +178,7 @@ class Walk:
 
 
 def reservations(outcome: Outcome) -> tuple[Reservation, ...]:
-    """What an answer gave out."""
+    """Return the reserved jobs of an outcome."""
     if isinstance(outcome, Reserved):
         return outcome.jobs
     return (outcome.reservation,) if isinstance(outcome, OneReserved) else ()
@@ -231,7 +231,7 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def look_the_same(machine: Machine, model: JobModel) -> None:
-    """Every picture is the one that the model draws."""
+    """Check that all views equal those of the model."""
     views, now_ms = machine.jobs.views, model.time_ms
     names = sorted(model.tubes)
     assert listed(views, now_ms) == [model.tube_info(name) for name in names]
@@ -257,7 +257,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 
 @pytest.mark.parametrize("number", WALKS)
 def test_jobs_are_what_the_model_says(number: int, seed: int) -> None:
-    """Every answer in the same order, every picture, every deadline."""
+    """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(generator(seed, number)), Machine(), JobModel()
     index = 0
     for _ in range(ENTRIES):
@@ -306,12 +306,12 @@ def test_jobs_from_a_snapshot_go_on_as_they_were(number: int, seed: int) -> None
 
 
 def _least_ms(command: PutJob | ReleaseJob) -> int:
-    """How long a job rests at least, whatever wall clocks show."""
+    """Return the minimum delay of a job, independent of wall clocks."""
     return 0 if command.at_ms is not None or command.counts_downtime else command.delay_ms
 
 
 class Laws:
-    """What must be true whatever was asked, told from commands and answers alone (K7)."""
+    """Invariants of jobs, checked from commands and outcomes only."""
 
     def __init__(self) -> None:
         self.live: dict[int, int] = {}
@@ -345,16 +345,16 @@ class Laws:
                 self.newest = max(self.newest, one.token)
                 if isinstance(command, ReserveJobs):
                     assert now_ms >= self.live[one.job], "a job was given out early"
-                # Reserved before its time, it is ready when that is over.
+                # A job that was reserved during its delay is ready when the reservation ends.
                 self.live[one.job] = 0
             if isinstance(command, (ReleaseJob, KickJob)) and hasattr(outcome, "state"):
                 delay_ms = _least_ms(command) if isinstance(command, ReleaseJob) else 0
                 if outcome.state == "delayed":
                     self.live[command.job] = now_ms + delay_ms
             if type(outcome).__name__ in {"JobKicked", "TubeKicked"}:
-                # Kicked: whatever it was delayed for does not count any more.
+                # A kick ends the delay.
                 self.live = dict.fromkeys(self.live, 0)
-        # Total queue: what was put and neither deleted nor cancelled is there, in one line only.
+        # Every job that was put, and not deleted or cancelled, is in exactly one state.
         found = [
             info.job
             for tube in listed(machine.jobs.views, now_ms)
@@ -370,7 +370,7 @@ class Laws:
 
 @pytest.mark.parametrize("number", WALKS)
 def test_the_laws_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
-    """No job lost, none early, none after its cancel, one holder, nobody waits for nothing."""
+    """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
     walk, machine, laws = Walk(generator(seed, number)), Machine(), Laws()
     asked: dict[int, Command] = {}
     for index in range(1, ENTRIES + 1):
@@ -382,7 +382,7 @@ def test_the_laws_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
 
 
 def test_a_walk_meets_what_it_should_meet() -> None:
-    """The walks are not idle: every kind of answer occurs in them."""
+    """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
         walk, machine = Walk(generator(0, number)), Machine()

@@ -113,7 +113,7 @@ def test_a_smaller_priority_goes_first_even_before_one_who_waits_for_several() -
 
 
 def test_two_who_ask_in_opposite_orders_do_not_block_one_another() -> None:
-    """There are no deadlocks, because waiters hold none of the locks."""
+    """Deadlocks are impossible, because waiters hold none of the locks."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
     drive.one(AcquireLocks(ann, both("a", "b")))

@@ -199,7 +199,7 @@ class TestWindow:
         assert drive.machine.next_deadline_ms() == 5 * EVERY
 
     def test_does_not_move_without_waiting_visitors(self) -> None:
-        """There is no timer."""
+        """No timer is set."""
         drive = room(2)
         assert drive.machine.next_deadline_ms() is None
         drive.at(10 * EVERY)

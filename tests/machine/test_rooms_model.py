@@ -1,6 +1,6 @@
 """Waiting rooms against a simple model, and against their invariants, with random log entries.
 
-The model keeps every place and every step there ever was, and counts anew each time.
+The model keeps all places and all steps, and counts them again each time.
 A failing walk prints its number; `--seed N` shifts all walks to other ones.
 """
 
@@ -82,10 +82,10 @@ class ModelRoom:
         return len(self.places)
 
     def moves(self, now_ms: int, *, is_new: bool = True) -> None:
-        """One step: admit as many as the size, expire what was admitted long ago.
+        """Make one step: admit a window of visitors, and expire the oldest ones.
 
         Args:
-            is_new: the step before was used; else this one takes its place.
+            is_new: the previous step was used; otherwise this one replaces it.
         """
         size, _, active = self.settings
         self.number += is_new
@@ -138,7 +138,7 @@ class RoomModel:
                     room.since_ms -= room.pace_ms
                 self.rooms.append(room)
             elif settings != room.settings and room.due_ms() is not None:
-                # The clock is set anew: what would have been due is due now.
+                # The timer restarts; a step that would be overdue is due now.
                 room.waits_since_ms = self.now_ms
             is_unused = all(number != room.number for number, _ in room.admitted)
             if settings != room.settings and is_unused and not room.every_ms:
@@ -173,7 +173,7 @@ class RoomWalk:
         self.now_ms = 0
 
     def entry(self, next_deadline_ms: int | None) -> list[Command]:
-        """What is asked next, and when."""
+        """Return the next commands and their time."""
         rng = self.rng
         if next_deadline_ms is not None and rng.random() < 0.4:
             self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
@@ -217,7 +217,7 @@ def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
         asked = walk.entry(machine.next_deadline_ms())
         answers = applied(machine, index, walk.now_ms, asked)
         expected = model.entry(index, walk.now_ms, asked)
-        # Tokens are the machine's affair.
+        # The model does not know tokens.
         assert [_without_token(one) for one in answers] == [_without_token(one) for one in expected]
         for room in model.rooms:
             info = machine.rooms.view(room.name, machine.now_ms)
@@ -256,7 +256,7 @@ def test_the_invariants_of_a_room(number: int, seed: int) -> None:
         for event in machine.core.events:
             if event.what == "moved":
                 since = machine.now_ms - moved.get(event.token, -(10**9))
-                # An entry may make the interval shorter and bring somebody in.
+                # One entry may shorten the interval and also add a visitor.
                 changed = [
                     command.window_interval_ms
                     for command in asked

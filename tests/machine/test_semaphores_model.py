@@ -1,4 +1,4 @@
-"""Semaphores against the model, and against their laws, on thousands of random entries.
+"""Semaphores against the model, and against their invariants, with random log entries.
 
 A failing walk prints its number; `--seed N` shifts all walks to other ones.
 """
@@ -72,7 +72,7 @@ def stroll(seed: int, number: int) -> SemaphoreStroll:
 
 @pytest.mark.parametrize("number", WALKS)
 def test_semaphores_answer_as_the_model_does(number: int, seed: int) -> None:
-    """Every answer, picture and deadline is the one the plain model gives."""
+    """All outcomes, views and deadlines equal those of the model."""
     walk, machine, model = stroll(seed, number), Machine(level=LEVEL), SemaphoreModel()
     for _ in range(ENTRIES):
         now_ms, commands = walk.entry(machine.next_deadline_ms())
@@ -113,7 +113,7 @@ def test_semaphores_from_a_snapshot_go_on_as_the_ones_it_was_taken_of(
 
 @pytest.mark.parametrize("number", WALKS)
 def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
-    """Told by the events alone: capacity, conservation, one end for each grant, rising tokens."""
+    """Check by the events: capacity, conservation, one end per grant, increasing tokens."""
     walk, machine, book = stroll(seed, number), Machine(level=LEVEL), Book()
     for _ in range(ENTRIES):
         now_ms, commands = walk.entry(machine.next_deadline_ms())
@@ -135,7 +135,7 @@ def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
 
 
 class Book:
-    """What the events say is held, and the limit of each."""
+    """The grants and the limit of each semaphore, according to the events."""
 
     def __init__(self) -> None:
         self.limits: dict[str, int] = {}
@@ -143,7 +143,7 @@ class Book:
         self.newest = 0
 
     def hear(self, event: Event) -> None:
-        """Take one event in."""
+        """Read one event."""
         if event.kind != "semaphore":
             return
         more, name = dict(event.more), event.name
@@ -167,7 +167,7 @@ class Book:
 
 
 def test_a_grant_over_the_limit_would_be_seen() -> None:
-    """The book is no ornament: it complains of one unit too many, and of one given back twice."""
+    """The check detects a unit above the limit, and a unit that is released twice."""
     made = Event("made", "semaphore", "door", more=(("limit", 1),))
     one = Event("granted", "semaphore", "door", "1-s", 1, (("units", 1),))
     book = Book()
@@ -183,7 +183,7 @@ def test_a_grant_over_the_limit_would_be_seen() -> None:
 
 
 def test_a_walk_meets_what_it_should_meet() -> None:
-    """The walks are not idle: every kind of answer about semaphores occurs in them."""
+    """All types of outcomes of semaphores occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
         walk, machine = stroll(0, number), Machine(level=LEVEL)
@@ -211,7 +211,7 @@ def test_a_walk_meets_what_it_should_meet() -> None:
 
 @pytest.mark.parametrize("number", range(scaled(8)))
 def test_a_check_foretells_the_refusal(number: int, seed: int) -> None:
-    """What a command would be refused with is what it is refused with, and looking does nothing."""
+    """The check of a command predicts its refusal, and changes nothing."""
     walk, machine = stroll(seed, number), Machine(level=LEVEL)
     for _ in range(ENTRIES):
         now_ms, commands = walk.entry(machine.next_deadline_ms())

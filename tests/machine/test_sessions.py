@@ -1,4 +1,4 @@
-"""Sessions: TTL, what happens at their end, and their ids."""
+"""Sessions: their TTL, their end, and their ids."""
 
 from __future__ import annotations
 

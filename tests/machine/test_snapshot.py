@@ -197,7 +197,7 @@ class TestRefusal:
         (row,) = (row for row in rows if row[0] == kind)
         row[1][0][column] = value
         if (kind, column, value) == ("answers", 1, 10**6):
-            # Alone, a number is a number: here it is that of a request that waits.
+            # The number is valid by itself, but belongs to a waiting request.
             waiting = next(number for number, record in enumerate(row[1]) if record[2] is None)
             row[1][waiting][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):

@@ -29,12 +29,12 @@ WHY = Failure("ValueError", "no such file")
 
 
 def limited(id: str = "a", max_failures: int = 2) -> PutTasks:
-    """Put a task that may fail so often into pool p."""
+    """Put a task that may fail this number of times into pool p."""
     return PutTasks("p", (NewTask(id, max_failures=max_failures),))
 
 
 def fail(drive: WallDrive, session: str, delay_ms: int = 0, final: bool = False) -> None:
-    """Take everything there is, and report that it failed."""
+    """Request all tasks, and report that they failed."""
     released = drive.one(ReleaseTasks(session, "p", drive.held(session), delay_ms, WHY, final))
     assert isinstance(released, TasksReleased)
     assert released.released
@@ -94,7 +94,7 @@ class TestFailures:
         assert (told.session, [task.id for task in told.tasks]) == (two, ["a"])
 
     def test_after_too_many_failures_it_is_not_offered(self) -> None:
-        """It stays, for people to see."""
+        """It is kept, so that operators can inspect it."""
         drive = WallDrive()
         (session,) = drive.open(1000)
         drive.ask(limited())
@@ -128,7 +128,7 @@ class TestFailures:
         assert drive.task().last_error is not None
 
     def test_running_a_delayed_task_ends_the_delay(self) -> None:
-        """An operator who mended the cause does not wait."""
+        """An operator who has fixed the cause need not wait."""
         drive = WallDrive()
         (session,) = drive.open(1000, now_ms=0)
         drive.ask(put("a"))
@@ -141,7 +141,7 @@ class TestFailures:
 
     @pytest.mark.parametrize("overlap", [0, ALLOW])
     def test_the_next_slot_takes_the_place_of_a_failed_run(self, overlap: int) -> None:
-        """With whatever overlap: it is not under way any more."""
+        """With every overlap policy, because the run is no longer in progress."""
         drive = scheduled(overlap)
         (session,) = drive.open(10**6)
         drive.wall(2_000)
@@ -153,7 +153,7 @@ class TestFailures:
         assert (task.fired, task.skipped) == (2, 0)
 
     def test_a_delayed_task_can_be_removed_and_finished(self) -> None:
-        """No timer of it is left."""
+        """Its timers are removed."""
         drive = WallDrive()
         (session,) = drive.open(10_000, now_ms=0)
         drive.ask(put("a", "b"))
@@ -186,7 +186,7 @@ class TestOnly:
         assert drive.ids(one, only=("a",)) == ["a"]
 
     def test_what_nobody_can_do_is_in_nobodys_share(self) -> None:
-        """Ten tasks of theirs are shared by two, however many others there are."""
+        """Two workers share the ten tasks that they accept, regardless of other workers."""
         drive = WallDrive()
         one, two, other = drive.open(1000, 1000, 1000)
         ours = tuple(f"a{number}" for number in range(10))
@@ -200,7 +200,7 @@ class TestOnly:
         assert drive.task("b2").worker_count == 0
 
     def test_beyond_its_share_it_gets_what_nobody_else_could_do(self) -> None:
-        """One that can do more than the others does not leave that undone."""
+        """A worker also gets the tasks that no other worker accepts."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b", "c"))
@@ -208,7 +208,7 @@ class TestOnly:
         assert drive.ids(one) == ["a", "b", "c"]
 
     def test_a_worker_waits_until_something_comes_that_it_can_do(self) -> None:
-        """Others' tasks do not wake it, and do not keep it from being woken."""
+        """Tasks that it does not accept neither wake it nor keep it from being woken."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("b"))
@@ -223,7 +223,7 @@ class TestOnly:
         assert told.session == one
 
     def test_there_is_a_limit_to_names(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Of all workers of a pool; one that names fewer than before may."""
+        """The limit is for all workers of a pool; a worker may always list fewer than before."""
         monkeypatch.setattr(limits, "TASKS_NAMED_PER_POOL_MAX", 3)
         drive = WallDrive()
         one, two = drive.open(1000, 1000)

@@ -1,4 +1,4 @@
-"""Tasks that change while a worker is at them: removed, put again, given new data, wanted back."""
+"""Tasks that change while they run: removed, put again, given new data, or taken back."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ TAKE_AWAY = {
 @pytest.mark.parametrize("how", TAKE_AWAY)
 class TestTakenAway:
     def test_its_holder_is_told(self, how: str) -> None:
-        """By its session at once, and by its next work."""
+        """Its session shows it at once, and so does its next request for work."""
         drive = WallDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
@@ -102,7 +102,7 @@ class TestStopping:
         assert [task.id for task in told.tasks] == ["a"]
 
     def test_clients_of_go_session_lock_finish_by_id_alone(self) -> None:
-        """They know no tokens: what is put again is to be had at once, as ever."""
+        """These clients have no tokens: a task that is put again is available at once."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
@@ -160,7 +160,7 @@ class TestGiveBack:
         assert drive.work(one).given_back == drive.work(two).given_back == ()
 
     def test_many_workers_are_looked_at_in_few_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """All nodes stand still while they are."""
+        """This search blocks all nodes, so it must be short."""
         drive = WallDrive()
         one, *others = drive.open(*[10_000] * 300)
         drive.ask(put(*(f"t{number}" for number in range(100)), give_back=True))

@@ -1,4 +1,4 @@
-"""Schedules when clocks are wrong, and when they are changed or paused at an odd moment."""
+"""Schedules when clocks are wrong, and when they are changed or paused at a critical moment."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ YEAR = 366 * 24 * HOUR
 
 
 class Cluster(WallDrive):
-    """A machine whose questions are answered as a leader does, by its own clock."""
+    """A machine whose next slots are computed as on a leader, by its wall clock."""
 
     def pass_time(self, wall_ms: int, seconds: int = 1) -> None:
         """The wall clock goes on from here; task a is finished as soon as it can be."""
@@ -37,7 +37,7 @@ class Cluster(WallDrive):
 
 
 def minutely(wall_ms: int = NOW) -> Cluster:
-    """Task a every minute, some of which have passed."""
+    """Schedule task a for every minute, and let some minutes pass."""
     cluster = Cluster()
     cluster.wall_ms = wall_ms
     cluster.one(every(SKIP, 60_000, every_ms=60_000))
@@ -59,7 +59,7 @@ class TestWrongClocks:
 
     @pytest.mark.parametrize("behind_ms", [2 * 60_000, HOUR, YEAR])
     def test_behind_for_seconds_it_runs_nothing_twice(self, behind_ms: int) -> None:
-        """What had run before the step back has run."""
+        """Slots that ran before the clock was set back do not run again."""
         cluster = minutely()
         at_ms = cluster.wall_ms + 1_000
         cluster.pass_time(at_ms - behind_ms, 3)
@@ -101,7 +101,7 @@ class TestWrongClocks:
         assert cluster.task().fired == 1
 
     def test_putting_or_resuming_it_does_not_keep_the_wrong_time(self) -> None:
-        """Whatever was tried while it stood still."""
+        """Regardless of the commands that were tried while the schedule was stopped."""
         cluster = Cluster()
         cluster.wall_ms = NOW + YEAR
         cluster.one(every(every_ms=60_000))
@@ -113,7 +113,7 @@ class TestWrongClocks:
         assert wanted.after_ms == NOW
 
     def test_what_a_wrong_clock_has_worked_out_is_void_once_it_is_right(self) -> None:
-        """Another leader took the answer along, or the clock was set back in between."""
+        """The slot was computed by an earlier leader, or the clock was set back since."""
         cluster = Cluster()
         cluster.wall_ms = NOW
         cluster.one(every(every_ms=60_000))
@@ -123,7 +123,7 @@ class TestWrongClocks:
         assert (again.after_ms, again.revision > wanted.revision) == (NOW, True)
 
     def test_a_schedule_that_seemed_over_goes_on(self) -> None:
-        """No slot was left in the wrong time."""
+        """By the wrong clock, the schedule had no further slot."""
         drive = WallDrive()
         drive.wall_ms = NOW + YEAR
         drive.one(every())
@@ -145,7 +145,7 @@ class TestOddMoments:
         assert drive.machine.tasks.wanting()[0].after_ms == 2_100
 
     def test_nor_does_a_pause(self) -> None:
-        """It is given out once the schedule goes on."""
+        """It is assigned when the schedule is resumed."""
         drive = WallDrive()
         (session,) = drive.open(10**6)
         drive.wall_ms = 1_000
@@ -158,7 +158,7 @@ class TestOddMoments:
         assert [task.slot_ms for task in drive.work(session).tasks] == [2_000]
 
     def test_a_paused_task_hands_out_nothing_that_waits(self) -> None:
-        """Resumed, it does."""
+        """It does when it is resumed."""
         drive = scheduled()
         (session,) = drive.open(10**6)
         drive.wall(2_000)
@@ -168,7 +168,7 @@ class TestOddMoments:
         assert drive.ids(session) == ["a"]
 
     def test_nor_what_its_worker_hands_back_or_a_buffered_slot(self) -> None:
-        """But what is run by hand."""
+        """Except for manual runs."""
         drive = scheduled(BUFFER)
         (session,) = drive.open(10**6)
         drive.wall(2_000)

@@ -188,7 +188,7 @@ class TestIssue:
         assert drive.one(issue("ff-x", "t")) == SessionNotFound("ff-x")
 
     def test_keeps_its_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Resources, tickets, bytes, things of a session; what is there can be issued again."""
+        """Resources, tickets, bytes, objects of a session; existing tickets can be issued again."""
         drive, provider, (a, *_) = lab("t")
         monkeypatch.setattr(limits, "RESOURCES_MAX", 1)
         assert drive.one(IssueTicket(provider, "x", "t")) == QueueFull("resources", 1)

@@ -1,4 +1,4 @@
-"""Tokens: strictly rising, and never behind the log."""
+"""Tokens always increase, and are never less than the log position."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every transcript in `tests/transcripts/` is what the machine says today."""
+"""Every transcript in `tests/transcripts/` matches the current responses of the machine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_there_are_transcripts() -> None:
 
 
 def test_a_wrong_answer_is_seen() -> None:
-    """A transcript that tells something else is not equal to its replay."""
+    """A transcript with a wrong response differs from its replay."""
     text = (FOLDER / "exclusive.txt").read_text()
     wrong = text.replace("Granted", "Refused", 1)
     assert wrong != text
@@ -30,7 +30,7 @@ def test_a_wrong_answer_is_seen() -> None:
 
 
 def test_a_line_that_cannot_be_read_is_not_skipped() -> None:
-    """A slip of the pen fails loudly."""
+    """A typing error in a transcript raises an exception."""
     with pytest.raises(ValueError, match="no request"):
         replay("entry 1 at 0 ms\n  n1 OpenSession\n")
     with pytest.raises(ValueError, match="has no"):

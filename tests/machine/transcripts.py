@@ -40,7 +40,7 @@ _COMMANDS: dict[str, type[Command]] = {kind.__name__: kind for kind in COMMANDS}
 
 
 def replay(text: str) -> str:
-    """Run a transcript's requests; gives the transcript with the answers they get."""
+    """Run the requests of a transcript; return it with their current responses."""
     machine = Machine()
     lines: list[str] = []
     entry: tuple[int, int, int] | None = None
@@ -95,7 +95,7 @@ def _request(match: re.Match[str]) -> tuple[Origin, int, LogRequest]:
     command: Command | None = None
     if match[4] != "Garbage":
         kind = _COMMANDS[match[4]]
-        # As a Struct that is no array: then fields have names.
+        # Use a Struct that is not encoded as an array, so that its fields have names.
         names = kind.__struct_fields__
         missing = [name for name in fields if name not in names]
         if missing:
@@ -124,7 +124,7 @@ def _numbered(items: list[object]) -> list[object]:
 
 
 def _groups(requests: list[tuple[Origin, int, LogRequest]]) -> tuple[Group, ...]:
-    """Neighbours of one origin make one group."""
+    """Consecutive requests of one node form one group."""
     groups: list[Group] = []
     for origin, ack, request in requests:
         if groups and groups[-1].origin == origin:
@@ -152,7 +152,7 @@ def _plain(value: object) -> str:
 
 
 def main() -> int:
-    """Check all transcripts, or write their answers anew."""
+    """Check all transcripts, or update their responses."""
     wrong = 0
     for path in sorted(FOLDER.glob("*.txt")):
         text = path.read_text()

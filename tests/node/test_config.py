@@ -51,7 +51,7 @@ class TestSources:
         assert str(found.origins["heartbeat_ms"]) == "default"
 
     def test_the_environment_may_name_the_file(self, tmp_path: Path) -> None:
-        """COTERIE_CONFIG is used if there is no flag."""
+        """COTERIE_CONFIG is used unless the flag is given."""
         file = write(tmp_path, 'cluster = "named"')
         assert load(LEAST, {"COTERIE_CONFIG": str(file)}).cluster == "named"
 
@@ -211,7 +211,7 @@ class TestAccess:
     """Other machines cannot do everything, unless this is intended."""
 
     def test_an_open_node_is_refused_on_a_network(self) -> None:
-        """The message says what to do."""
+        """The message contains a solution."""
         text = problems_of({"http": "0.0.0.0:1"})
         assert "set access to on" in text
         assert "insecure to on" in text
@@ -318,7 +318,7 @@ class TestTogether:
         assert load(LEAST | three | {"tls_ca": str(path)}, {}).has_tls
 
     def test_tls_for_clients(self, tmp_path: Path) -> None:
-        """Clients get https URLs then, whatever the setting says."""
+        """Clients get https URLs then, regardless of the setting."""
         path = tmp_path / "file.pem"
         path.touch()
         assert "needs http_tls_cert and http_tls_key" in problems_of(

@@ -299,7 +299,7 @@ def test_a_deposed_leaders_own_requests_are_brought_to_the_next(make: Make) -> N
 
 
 def test_requests_survive_a_planned_hand_over(make: Make) -> None:
-    """There are no errors under load at all nodes."""
+    """No request fails while all nodes are under load."""
     nodes = make()
     nodes.elect("a")
     asks, done = [], Ask("c")
@@ -636,7 +636,7 @@ def test_a_parked_request_outlives_its_leader(make: Make) -> None:
 
 
 def test_hanging_up_a_parked_request_frees_its_place(make: Make) -> None:
-    """A command removes it on every node; the next request gets the lock, and there is no reply."""
+    """A command removes it on every node; the next request gets the lock, and no reply is sent."""
     nodes = make()
     grant, ask, _ = holder_and_waiter(nodes)
     third = nodes.session("c", nonce="three")
@@ -1341,7 +1341,7 @@ def test_a_restarted_node_is_ready_when_it_has_caught_up(make: Make) -> None:
 
 
 def test_an_election_without_a_restart_does_not_make_followers_wait(make: Make) -> None:
-    """They are ready as soon as the new leader has reported what is committed."""
+    """They are ready as soon as the new leader has reported its commit index."""
     nodes = make()
     nodes.elect("a")
     nodes.crash("a")

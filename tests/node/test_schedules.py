@@ -74,7 +74,7 @@ class TestInterval:
         assert following(schedule, 10_000, 13_501) == NextSlot(12_000, 1)
 
     def test_ends_with_the_last_year(self) -> None:
-        """There is no slot after the year 9999."""
+        """Slots end with the year 9999."""
         assert following(every(DAY), WALL_MS_MAX - 1, 0).slot_ms is None
 
     @given(
@@ -173,7 +173,7 @@ class TestCron:
         )
 
     def test_a_date_that_never_comes_has_no_slot(self) -> None:
-        """There are no slots after the last supported year."""
+        """Slots end with the last supported year."""
         assert following(cron("0 0 1 1 *"), WALL_MS_MAX - DAY, 0).slot_ms is None
 
     @given(st.integers(ms("2026-01-01T00:00:00Z"), ms("2027-01-01T00:00:00Z")))

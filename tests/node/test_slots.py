@@ -76,7 +76,7 @@ def test_the_leader_answers_and_every_node_knows_the_slot(make: Make, asked: str
 
 
 def test_an_idle_cluster_fires_in_time_and_once_for_each_slot(make: Make) -> None:
-    """The leader's timer is sufficient; there are no requests."""
+    """The leader's timer is sufficient, without any request."""
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000, ALLOW))

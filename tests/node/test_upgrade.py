@@ -150,7 +150,7 @@ def test_a_node_of_the_earlier_version_does_not_install_a_newer_snapshot(make: M
 
 
 def test_a_new_cluster_has_the_newest_level(make: Make) -> None:
-    """There is no earlier version to go back to."""
+    """A new cluster never needs to return to an earlier version."""
     nodes = make(newest=2)
     nodes.until(lambda: all(nodes[name].status().level == 2 for name in "abc"))
 

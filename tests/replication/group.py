@@ -156,7 +156,7 @@ Kind = type[PeerMessage] | tuple[type[PeerMessage], ...]
 
 @dataclass(slots=True, eq=False)
 class Rule:
-    """What the network does with matching messages; the first matching rule applies.
+    """An action of the network on matching messages; the first matching rule applies.
 
     Attributes:
         caught: messages that were dropped, delayed or copied, in order of sending.

@@ -792,7 +792,7 @@ def test_a_read_is_served_at_or_after_everything_committed_before_it(make: Make)
 
 
 def test_a_read_on_a_follower_or_an_unsettled_leader_is_refused_at_once(make: Make) -> None:
-    """A leader that has not committed an entry of its own term does not know what is committed."""
+    """A leader that has not committed an entry of its own term does not know the commit index."""
     group = make()
     group.elect("a")
     told: list[int | None] = []
@@ -1182,7 +1182,7 @@ def test_a_follower_that_missed_much_is_sent_it_as_it_confirms(make: Make) -> No
 
 
 def far_behind(group: Group, name: str = "b", count: int = 100) -> None:
-    """Let one member miss so many entries that it needs a snapshot, then start it again."""
+    """Let one member miss enough entries to need a snapshot, then start it again."""
     group.elect("a")
     group.crash(name)
     group.commit(*numbered(count))
@@ -1456,7 +1456,7 @@ def test_a_compaction_waits_for_a_snapshot_on_its_way(make: Make) -> None:
 
 
 def test_a_snapshot_on_its_way_is_kept_until_it_has_arrived(make: Make) -> None:
-    """Even if so much is written in the meantime that the log must be compacted."""
+    """Even if further writes cause a compaction of the log in the meantime."""
     group = make(settings=SMALL)
     far_behind(group)
     engine = group.engine("a")

@@ -215,7 +215,7 @@ def test_the_dialler_refuses_a_listener_in_a_start_from_before() -> None:
 
 
 def test_a_new_data_folder_learns_the_starts_from_the_leader() -> None:
-    """Before, it cannot tell an old copy from the right folder, and must not confirm it to others."""
+    """Before, it cannot distinguish an old copy from the right folder, and must not confirm it to others."""
     new, old = admission("n3"), admission("n1", starts=9)
     assert new.admit(old.hello()) is None
     assert new.starts() == {}
@@ -258,7 +258,7 @@ def test_two_secrets_are_accepted_while_one_replaces_the_other() -> None:
 
 
 def test_nothing_is_learnt_from_who_does_not_know_the_secret() -> None:
-    """Without the secret, nobody can raise the start of a node and thus lock it out."""
+    """Without the secret, an attacker cannot lock a node out by announcing a later start of it."""
     called = admission("n2")
     stranger = Dialler(admission(secret=b"guess", starts=9), "n2", NONCE_D)
     refusal(lambda: meet(stranger, Listener(called, NONCE_L)))

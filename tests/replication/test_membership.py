@@ -107,7 +107,7 @@ def test_a_learner_does_not_count(make: Make) -> None:
 
 
 def test_an_empty_folder_never_votes(make: Make) -> None:
-    """A node that nobody has added answers no candidate, and stands in no election."""
+    """A node that has not been added neither votes nor becomes a candidate."""
     group = make(4, founders=3)
     group.elect("a")
     group.inject("a", "d", VoteRequest(term=99, last_index=99, last_term=9, handover=True))
@@ -217,7 +217,7 @@ def test_members_are_found_again_after_a_restart(make: Make, snapshot: bool) -> 
 
 
 def test_a_removed_node_disturbs_nobody(make: Make) -> None:
-    """It was not told, and asks for votes with higher terms."""
+    """It does not know of its removal, and asks for votes with higher terms."""
     group = make(3)
     engine = group.elect("a")
     group.isolate("c")

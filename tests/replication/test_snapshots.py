@@ -693,7 +693,7 @@ def test_a_child_reaped_by_somebody_else_is_believed_by_its_message(
 def test_a_fork_that_is_refused_is_a_failed_dump(
     store: SnapshotStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If there is no memory or process left, the node continues."""
+    """The node continues if it runs out of memory or processes."""
 
     def refuse() -> int:
         raise BlockingIOError(11, "Resource temporarily unavailable")

@@ -67,7 +67,7 @@ class Recorder:
 
 
 class Node:
-    """A transport, its received frames, and what it knows about its peers."""
+    """A transport, its received frames, and the reported state of its peers."""
 
     def __init__(
         self,
@@ -872,7 +872,7 @@ async def test_peers_with_certificates_meet() -> None:
 @pytest.mark.both_loops
 @pytest.mark.parametrize("name", [None, "n3"])
 async def test_a_peer_without_its_certificate_is_refused(name: str | None) -> None:
-    """The secret is not sufficient: there is no certificate, or that of another node."""
+    """The secret is not sufficient: the certificate is missing, or belongs to another node."""
     authority = trustme.CA()
     one, two = bound(), bound()
     first = Node("n1", one, {"n2": address(two)}, pace=HASTY, **contexts(authority, "n1"))

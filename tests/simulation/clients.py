@@ -1,4 +1,4 @@
-"""Simulated clients: they have sessions, retry requests, disconnect, and forget what they hold.
+"""Simulated clients: they have sessions, retry requests, disconnect, and forget their grants.
 
 They use nodes only through `Host.ask` and `Host.abandon`, like the HTTP server. Workloads define
 their requests. Outcomes are checked when the reply leaves the node.

@@ -266,7 +266,7 @@ class SimDisk:
             the file and the offset of the byte.
 
         Raises:
-            LookupError: there is no synced data.
+            LookupError: no data is synced.
         """
         names = [n for n in sorted(self._live) if n.startswith(prefix) and self._live[n].synced]
         if not names:

@@ -333,7 +333,7 @@ def _ask_for(world: World, rng: random.Random, action: str, name: str, **more: A
         world.say(host.name, f"is asked to {action} {name} {more or ''}")
         request = MembersRequest(0, action, name, **more)
         if action == "add":
-            # Nobody could expect that the cluster waits for this version before.
+            # Until then, the cluster cannot be expected to wait for this version.
             world.hosts[name].installed_us = world.now_us
 
         def on_reply(reply: RequestAnswered | RequestFailed) -> None:

@@ -119,7 +119,7 @@ class GuardedReplica:
     @property
     def digest(self) -> object:
         machine = self._node.machine
-        # If the state machine is at another index than the engine, there is no correct digest.
+        # If the state machine is at another index than the engine, no digest is correct.
         return machine.digest if machine.index == self._engine.applied_index else None
 
 
@@ -221,7 +221,7 @@ class GuardedBuilder:
         return subject.now_ms()
 
     def overdue(self, subject: Subject) -> str | None:
-        """Return what a healthy leader should have replicated."""
+        """Return the overdue work that a healthy leader should have replicated."""
         assert isinstance(subject, Node)
         engine, machine, clock = subject.engine, subject.machine, subject._cluster_clock
         if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:

@@ -152,7 +152,7 @@ class Timeline:
         """Check an outcome that a client receives: it must be in the committed log."""
         known = self._answers.get(request)
         if known is None and self.machine.requests.answer(request) == outcome == Withdrawn():
-            return  # It was abandoned before it was in the log, and a snapshot says so.
+            return  # It was abandoned before it was in the log, and a snapshot records this.
         if known is None:
             self._complain(
                 "acknowledged means committed", f"{request} was told {outcome}, no entry says so"

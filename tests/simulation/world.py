@@ -113,7 +113,7 @@ class Builder(Protocol):
         """Return the cluster time of a leader."""
 
     def overdue(self, subject: Subject) -> str | None:
-        """Return what a healthy leader should have done in the last round."""
+        """Return the work that a healthy leader should have done in the last round."""
 
     def full_state(self, subject: Subject) -> bytes:
         """Return the whole state, for the final comparison."""
@@ -383,7 +383,7 @@ class Host:
                     end for pair in self.world.network.connections_of(self.name) for end in pair
                 }
                 for other in (self.world.hosts[end] for end in ends - {self.name}):
-                    # A node without members learns the starts, and who was removed, from the leader.
+                    # A node without members learns the starts and the removed nodes from the leader.
                     admission = other.admission
                     if (
                         admission
@@ -481,7 +481,7 @@ class Host:
         self.wake(self.world.now_us + 10 + int(150 * self.rng.random()))
 
     def ask(self, call: Call) -> bool:
-        """Send a request; return False if there is no process."""
+        """Send a request; return False if the node is not running."""
         if self.subject is None or self._current_disk is not None:
             return False
         call.floor = self.world.timeline.acknowledged
@@ -680,7 +680,7 @@ class Host:
         return None
 
     def _leave_out_stop(self) -> None:
-        """Exclude the time in which a leader was paused and there was no other one from deadlines."""
+        """Exclude the time in which the only leader was paused from deadlines."""
         world = self.world
         stopped_us, self._round_us = world.now_us - self._round_us, world.now_us
         if stopped_us > CHECK_QUORUM_US and world.led_last(self):

@@ -1,4 +1,4 @@
-"""Record what the newest feature level contains: `python -m tests.wire.record_levels`.
+"""Record the contents of the newest feature level: `python -m tests.wire.record_levels`.
 
 `level-N.txt` has the fields and limits, and `level-N.log` a random log with the digest of its results.
 The files of a level are final when a release has this level. Later changes need a new level: see
@@ -50,7 +50,7 @@ NOT_REPLICATED = {
     "_UNUSED_MAX",
     "_CORRECTED_MAX",
 }
-"""Limits that do not change what a log entry does."""
+"""Limits that do not change the effect of a log entry."""
 
 
 def file_of(level: int, kind: str = "txt") -> Path:

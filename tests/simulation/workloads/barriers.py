@@ -1,6 +1,6 @@
 """Barriers: small rounds, and clients that die inside, leave without waiting, or come late.
 
-The book follows the events, and knows for each barrier who is inside.
+The book follows the events, and knows the members of each barrier.
 """
 
 from __future__ import annotations

@@ -104,7 +104,7 @@ class Book:
         """Compare the whole state. Called periodically, and at the end."""
 
     def finish(self, machine: Machine) -> None:
-        """Run the final checks, when there are no faults and all nodes agree."""
+        """Run the final checks, when all faults have ended and all nodes agree."""
 
 
 @dataclass(slots=True)
@@ -198,7 +198,7 @@ class Workload:
     Attributes:
         name: of the module.
         book: creates the book of a run.
-        turn: runs an operation with a session, and what follows from it. The client itself pauses
+        turn: runs an operation with a session, and its further steps. The client itself pauses
             between operations.
         live: runs a client without a session, or with several ones. It must return soon after
             `client.is_stopped`, and is then called again. By default, a client opens a session and

@@ -32,7 +32,7 @@ class LockBook(Book):
         self._holders: dict[str, dict[int, Grant]] = {}
 
     def applied(self, entry: Entry) -> None:
-        """Process what ended in this entry, then the grants in order of their tokens."""
+        """Process the grants that ended in this entry, then the new ones in order of their tokens."""
         granted = [
             f.outcome
             for f in entry.fresh

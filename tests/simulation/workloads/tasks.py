@@ -92,7 +92,7 @@ class TaskBook(Book):
         self._wall_ms = self._wall_before_ms = 0
 
     def applied(self, entry: Entry) -> None:
-        """Process what has expired, then slots, then the outcomes in order."""
+        """Process expired sessions, then slots, then the outcomes in order."""
         self._follow_clock(entry.machine.core.wall_ms)
         for session in entry.expired:
             self._forget(session)
@@ -250,7 +250,7 @@ class TaskBook(Book):
         if is_new and not page.is_choosy and len(worked.tasks) > worked.share:
             self.complain("fair shares", f"{worked} at {entry.index}: more than its share")
         if worked.pool == MAIL and not any(f.command is not None for f in entry.fresh[1:]):
-            # There was no other command in the entry that could have changed the numbers.
+            # No other command of the entry could have changed the numbers.
             info = entry.machine.tasks.view(MAIL, entry.now_ms)
             assert info is not None
             active = info.free_count + len(page.held)
