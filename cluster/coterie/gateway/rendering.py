@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from functools import lru_cache
 from http import HTTPStatus
@@ -35,7 +34,7 @@ def stream_head(index: int, content_type: str = "text/event-stream; charset=utf-
     """
     # Without this header, some proxies buffer responses and delay events.
     rest = b"X-Accel-Buffering: no\r\nConnection: close\r\n\r\n"
-    return b"%b%d\r\n%b" % (_start(200, content_type, int(time.time())), index, rest)
+    return b"%b%d\r\n%b" % (_start(200, content_type, date()), index, rest)
 
 
 def server_timing(start: float, ends: Mapping[str, float]) -> tuple[str, str]:
@@ -85,7 +84,7 @@ def message(
         lines += f"Location: {response.location}\r\n".encode()
     if is_last:
         lines += b"Connection: close\r\n"
-    start = _start(status, content_type, int(time.time()))
+    start = _start(status, content_type, date())
     if status == _NO_CONTENT:
         return b"%b%d\r\n%b\r\n" % (start, index, lines)
     sent = b"" if without_body else body
@@ -93,7 +92,7 @@ def message(
 
 
 @lru_cache(maxsize=64)
-def _start(status: int, content_type: str | None, now_s: int) -> bytes:
+def _start(status: int, content_type: str | None, now: str) -> bytes:
     """Return the head up to the log position. It is the same for many responses of one second."""
     lines = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}",
@@ -102,7 +101,7 @@ def _start(status: int, content_type: str | None, now_s: int) -> bytes:
         # Responses change at any time, so proxies must not cache them.
         "Cache-Control: no-store",
         "X-Content-Type-Options: nosniff",
-        f"Date: {date(now_s)}",
+        f"Date: {now}",
         f"{INDEX_HEADER}: ",
     )
     return "\r\n".join(lines).encode()

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
-import time
 from collections.abc import Callable, Container, Iterator, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -342,6 +341,6 @@ def _message(response: GoResponse, *, is_last: bool, without_body: bool = False)
     end = "Connection: close\r\n\r\n" if is_last else "\r\n"
     head = (
         f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}\r\n{fields}"
-        f"Content-Length: {len(response.body)}\r\nDate: {date(int(time.time()))}\r\n{end}"
+        f"Content-Length: {len(response.body)}\r\nDate: {date()}\r\n{end}"
     )
     return head.encode("utf-8", "surrogateescape") + (b"" if without_body else response.body)
