@@ -6,9 +6,11 @@ import asyncio
 import os
 import pty
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -111,6 +113,24 @@ class TestForce:
                 code, _, err = await rest_of(process)
         assert code == 76
         assert "guard process was killed" in err
+
+    def test_the_parent_knows_the_command_before_it_runs(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """It has to stop the command's processes even if the guard is killed right after the start."""
+        start, pids = subprocess.Popen, []
+
+        def start_and_die(*arguments: Any, **options: Any) -> None:
+            with start(*arguments, **options) as command:
+                pids.append(command.pid)
+            raise SystemExit
+
+        monkeypatch.setattr(subprocess, "Popen", start_and_die)
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs, pytest.raises(SystemExit):
+                guard.CommandGuard(theirs)._start(["true"], dict(os.environ), 0)
+            assert ours.recv(100) == b'{"started": %d}\n' % pids[0]
 
     async def test_these_tests_stop_all_processes(self) -> None:
         """Even if they fail, or the guard was killed."""

@@ -14,8 +14,8 @@ FD is a socket to the parent. Messages are JSON objects, one per line. The paren
 
 and the guard responds
 
+    {"started": 4711}                           process id, before the program is loaded
     {"failed": 2}                               errno: the command could not be started
-    {"started": 4711}                           process id
     {"ended": 0, "processes": ["gunicorn"]}     return code, and processes that are still running
     {"sent": 15, "processes": ["make", "cc"]}   a deadline passed: signal and receivers
     {"denied": ["sudo"]}                        no permission to signal these processes
@@ -116,6 +116,13 @@ class CommandGuard:
 
     def _start(self, words: list[str], environ: dict[str, str], group: int) -> None:
         self._is_group_leader = group == 0
+        die_with_guard = dies_with_parent()
+
+        def prepare() -> None:
+            die_with_guard()
+            # Sent by the child, because the guard may be killed as soon as the command runs.
+            self._send(started=os.getpid())
+
         try:
             self._command = subprocess.Popen(  # noqa: S603 - the user's own command
                 words,
@@ -123,13 +130,12 @@ class CommandGuard:
                 # The command inherits descriptors that a shell has opened for it.
                 close_fds=False,
                 process_group=group,
-                preexec_fn=dies_with_parent(),  # noqa: PLW1509 - there are no threads
+                preexec_fn=prepare,  # noqa: PLW1509 - there are no threads
             )
         except OSError as error:
             self._send(failed=error.errno)
             self._is_finished = True
         else:
-            self._send(started=self._command.pid)
             # So that Ctrl-Z does not stop this process. Also, the kernel ignores Ctrl-Z if no shell
             # could continue the job, but only if the job has no parent in the same session.
             os.setsid()
