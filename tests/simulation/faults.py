@@ -254,7 +254,7 @@ def flip(world: World, rng: random.Random, prefix: str = "") -> Nemesis:
     Args:
         prefix: only the newest file whose name has this prefix; by default, any file.
     """
-    members = world.members()
+    members = world.committed_members()
     if members is None and world.plan.spares:
         return
     voters = world.plan.nodes if members is None else len(members.voters)
@@ -377,7 +377,7 @@ def reshape(world: World, rng: random.Random) -> Nemesis:
 
 def wipe(world: World, rng: random.Random) -> Nemesis:
     """Lose the disk of a voter, and replace it. A majority of the disks remains intact."""
-    members = world.members()
+    members = world.committed_members()
     if members is None or world.disks_at_risk or len(members.voters) < 3:
         return
     host = world.hosts[rng.choice(members.voters)]
@@ -394,7 +394,7 @@ def wipe(world: World, rng: random.Random) -> Nemesis:
     host.start()
     while True:
         yield rng.randrange(100 * MS, SECOND)
-        members = world.members()
+        members = world.committed_members()
         member = None if members is None else members.nodes.get(host.name)
         if members is not None and (member is None or member.identity == host.identity):
             if member is None or member.is_voter:

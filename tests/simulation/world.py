@@ -895,6 +895,14 @@ class World:
         leader = self.leader()
         return None if leader is None else self.builder.members(leader)
 
+    def committed_members(self) -> Members | None:
+        """Like `members`, but None during a change, because the next leader may take it back."""
+        leader, members = self.leader(), self.members()
+        if leader is None or members is None:
+            return None
+        engine = leader.subject.engine
+        return members if engine.members_index <= engine.commit_index else None
+
     def is_member(self, host: Host) -> bool:
         """Return whether a node belongs to the cluster, with its present disk."""
         members = self.members()
