@@ -287,7 +287,10 @@ PLANTS: Final = (
         "an ending session can be used",
         "machine",
         _ending_renewed,
-        Simulated(frozenset({"sessions", "sessions end in time"}), "slow-ends", "mixed"),
+        # Clients rarely use a session in the few entries in which it is ending.
+        Simulated(
+            frozenset({"sessions", "sessions end in time"}), "slow-ends", "mixed", budget=100
+        ),
     ),
     Plant(
         "plant-snapshot-ending",
