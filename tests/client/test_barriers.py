@@ -108,3 +108,23 @@ async def test_threads_use_it_without_asyncio() -> None:
         for thread in threads:
             await asyncio.to_thread(thread.join)
     assert left == [0, 0]
+
+
+async def test_the_end_of_the_round_is_not_a_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A read of the session can show the end of the round before `finish` has its response."""
+    async with (
+        running_node() as node,
+        Client(node.endpoint) as client,
+        client.session() as session,
+    ):
+        call = client.call
+
+        async def overtaken(request: Request, **options: Any) -> Response:
+            response = await call(request, **options)
+            if request.path.endswith("/leave"):
+                await session._compare(10_000)
+            return response
+
+        monkeypatch.setattr(client, "call", overtaken)
+        async with session.barrier("phase", 1) as barrier:
+            assert await barrier.finish() == 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, ClassVar, cast
 
 from coterie.client.base_session import BaseSession
@@ -42,6 +43,7 @@ class Barrier(HeldBySession):
         super()._clear()
         # The grant that `finish` has released.
         self._finished: Grant | None = None
+        self._is_finishing = False
 
     async def finish(self, wait: Length = "1h") -> int:
         """Leave, and wait until all have left; return how many remain after `wait`.
@@ -64,6 +66,7 @@ class Barrier(HeldBySession):
             wait_ms = min(left_ms, POLL_MS_MOST)
             body = {**cast(dict[str, Any], request.body), "wait": f"{wait_ms}ms"}
             asking = Request("POST", request.path, body, key=new_key(), wait_ms=wait_ms)
+            own._is_finishing = True
             try:
                 remaining = (await client.call(asking)).body["remaining"]
             except Refused as error:
@@ -74,11 +77,18 @@ class Barrier(HeldBySession):
                     raise
                 # All have left since the last request.
                 remaining = 0
+            finally:
+                own._is_finishing = False
             own._finished = grant
             if left_ms <= wait_ms:
                 break
         await own._release()
         return int(remaining or 0)
+
+    def _compare(self, grant: Grant, units: Mapping[int, int]) -> None:
+        # The grant ends with the round, and a read can show this before `finish` has its response.
+        if not self._is_finishing:
+            super()._compare(grant, units)
 
     def _acquire_request(self) -> tuple[str, dict[str, object]]:
         return path_of("barriers", self.name, "enter"), {"size": self._size}
