@@ -69,6 +69,11 @@ class TestSources:
         with pytest.raises(ConfigError, match=r"absent\.toml.*cannot be read"):
             load(LEAST, {}, file=tmp_path / "absent.toml")
 
+    def test_the_home_folder_of_an_unknown_user_is_a_problem(self) -> None:
+        """`~data` is a likely mistake for `~/data`."""
+        with pytest.raises(ConfigError, match=r"data: .*unknown user"):
+            load({"node": "n1", "data": "~no-such-user"}, {})
+
     def test_a_broken_file_is_a_problem_with_its_line(self, tmp_path: Path) -> None:
         """The message contains the position reported by the TOML parser."""
         with pytest.raises(ConfigError, match=r"is not valid TOML.*line 2"):

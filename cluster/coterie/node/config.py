@@ -302,7 +302,10 @@ def parse_path(raw: object) -> Path:
     """Parse a path; `~` is the home folder."""
     if not isinstance(raw, str) or not raw.strip() or "\0" in raw:
         raise ValueError("is not a valid path; give the name of a file or folder")
-    return Path(raw).expanduser()
+    try:
+        return Path(raw).expanduser()
+    except RuntimeError:
+        raise ValueError("is in the home folder of an unknown user; use the full path") from None
 
 
 def parse_keys(raw: object) -> tuple[str, ...]:
