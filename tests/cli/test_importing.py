@@ -333,6 +333,15 @@ async def test_redis_is_read(answer: bytes, expected: Any) -> None:
         await server.wait_closed()
 
 
+async def test_a_timeout_of_redis_has_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A TimeoutError has no text of its own."""
+    monkeypatch.setattr(session_queue, "REDIS_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        host, port = silent.getsockname()
+        with pytest.raises(SourceError, match="no response"):
+            await session_queue.from_redis(host, port)
+
+
 async def test_an_import_into_an_unreachable_cluster_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     """It can be repeated."""
     monkeypatch.setattr(writer, "TIMEOUT_MS", 50)

@@ -384,7 +384,8 @@ class ProcessCluster(Closing):
                 # Another process may have taken a port in the meantime. A retry does not help with
                 # other errors.
                 if attempt == STARTS_MAX or PORT_IN_USE not in f"{error}\n{last_lines}".lower():
-                    message = f"the cluster did not start: {error or 'timeout'}\n{last_lines}"
+                    why = str(error) or f"not ready within {READY_WITHIN}"
+                    message = f"the cluster did not start: {why}\n{last_lines}"
                     raise CannotStart(message) from error
             except BaseException:
                 await cluster.kill()

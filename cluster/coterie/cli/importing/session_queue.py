@@ -51,7 +51,7 @@ async def from_redis(host: str, port: int) -> Queue:
             finally:
                 writer.close()
     except (OSError, TimeoutError, ValueError) as error:
-        raise SourceError(f"Redis at {host}:{port}: {error or 'no response'}") from None
+        raise SourceError(f"Redis at {host}:{port}: {str(error) or 'no response'}") from None
     return Queue(*numbers)
 
 
