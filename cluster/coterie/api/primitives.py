@@ -33,3 +33,9 @@ COLLECTIONS = {
     "barrier": "barriers",
 }
 """The first part of an object's path, by its kind: a lock is at `/locks/{name}`."""
+
+HELD_KINDS = frozenset({"lock", "semaphore", "ticket", "barrier"})
+"""Kinds that become free only when a holder releases them. They have pushes, and can cause deadlocks."""
+
+BLOCKED_BY_ALL = frozenset({"lock", "barrier"})
+"""Kinds that a waiter gets only after all blockers have left. For others, some holders are enough."""

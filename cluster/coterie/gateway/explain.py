@@ -12,7 +12,7 @@ from coterie.api.fifos import NotYourTurn
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.locks import AcquireLock, LockHeld, LocksHeld
 from coterie.api.operations import Query
-from coterie.api.primitives import COLLECTIONS
+from coterie.api.primitives import BLOCKED_BY_ALL, COLLECTIONS
 from coterie.api.semaphores import SemaphoreFull
 from coterie.api.tickets import NoTicketFree
 from coterie.durations import roughly
@@ -23,7 +23,6 @@ from coterie.gateway.requests import ParsedRequest, bad_request, check_session
 from coterie.gateway.routes import Read, ReadContext, Route, read_query
 from coterie.machine.events import path_of, thing_at
 from coterie.machine.explain import (
-    ALL_MUST_GO,
     Edge,
     Obstacle,
     WaitCycle,
@@ -168,8 +167,8 @@ def _wanted(want: WantedObject, session: str, context: ReadContext) -> Explained
         when = "later" if lacking.retryable else "never"
     elif not shown:
         # One of several locks may be free.
-        when = "now" if want.kind in ALL_MUST_GO else "later"
-    elif want.kind in ALL_MUST_GO or not holders:
+        when = "now" if want.kind in BLOCKED_BY_ALL else "later"
+    elif want.kind in BLOCKED_BY_ALL or not holders:
         when = "all_gone"
     else:
         when = "some_gone"

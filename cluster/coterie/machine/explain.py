@@ -20,6 +20,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from coterie.api.base import Outcome
+from coterie.api.primitives import BLOCKED_BY_ALL, HELD_KINDS
 from coterie.machine.core import Core
 from coterie.machine.parked import QueueEntry
 from coterie.machine.primitive import Blocker
@@ -37,13 +38,6 @@ _SESSIONS_PER_START_MAX = 100
 
 BLOCKERS_SHOWN_MAX = 100
 """Maximum number for one object."""
-
-ALL_MUST_GO = frozenset({"lock", "barrier"})
-"""Kinds that a waiter gets only after all blockers have left. For others, some holders are enough."""
-
-
-IN_CIRCLES = frozenset({"lock", "semaphore", "ticket", "barrier"})
-"""Kinds that only their holders release. In contrast, any client can put a job into a tube."""
 
 
 class Obstacle(NamedTuple):
@@ -186,7 +180,7 @@ def _waiting_holders(core: Core) -> tuple[list[str], bool]:
         (id, place, name)
         for id, places in waiting.items()
         for place in places.values()
-        if place.kind in IN_CIRCLES
+        if place.kind in HELD_KINDS
         for name in place.names
     )
     found: dict[str, None] = {}
@@ -370,7 +364,7 @@ class _Graph:
     ) -> _Wait:
         holders: list[tuple[str, str | None]] = []
         before: list[tuple[str, str | None]] = []
-        for name in names if kind in IN_CIRCLES else ():
+        for name in names if kind in HELD_KINDS else ():
             _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, place)
             for blocker in blockers:
                 self._steps -= 1
@@ -380,7 +374,7 @@ class _Graph:
                     side = holders if blocker.position is None else before
                     side.append((name, blocker.session))
         # Without blockers, a wait does not count as stuck.
-        return _Wait(kind, kind in ALL_MUST_GO, tuple(holders), tuple(before))
+        return _Wait(kind, kind in BLOCKED_BY_ALL, tuple(holders), tuple(before))
 
     def _walk(self, start: str, stuck: dict[str, None]) -> tuple[Edge, ...]:
         """Follow blocked sessions until one is repeated, and return this cycle."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from sortedcontainers import SortedList
 
 from coterie.api.channel import SESSIONS_MAX
+from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.exchange import ApiHandler
 from coterie.gateway.matching import event_fields
 from coterie.machine.events import Event
@@ -27,7 +28,6 @@ _WARNING_PART: Final = 3
 
 _LOSSES: Final = frozenset({"expired", "closed", "lost", "revoked"})
 _CHANGES: Final = frozenset({"granted", "released"})
-_CHANGED_KINDS: Final = frozenset({"lock", "semaphore", "ticket", "barrier"})
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ class SessionPushes:
             self._check(self._checks.pop(0)[1])
 
     def _is_news(self, subscription: _Subscription, index: int, event: Event) -> bool:
-        if event.what in _CHANGES and event.kind in _CHANGED_KINDS:
+        if event.what in _CHANGES and event.kind in HELD_KINDS:
             return self._responded.get((index, event.token)) is not subscription.renewal.channel
         return event.what in _LOSSES
 
