@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import random
 
 FACTOR = int(os.environ.get("COTERIE_WALKS", "1"))
 
@@ -13,3 +14,8 @@ FACTOR = int(os.environ.get("COTERIE_WALKS", "1"))
 def scaled(count: int) -> int:
     """Return the number to run if the default is `count`."""
     return count * FACTOR
+
+
+def walk_rng(seed: int, number: int) -> random.Random:
+    """Return the random generator of one walk. Each seed has other walks."""
+    return random.Random(seed * 10_000 + number)

@@ -14,10 +14,9 @@ from coterie.gateway import paging
 from coterie.gateway.principals import Principals, root_token
 from coterie.machine import explain
 from coterie.machine.locks import history, queries
-from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode
-from coterie.wire import snapshot
 from tests.gateway.conftest import Api, MakeApi
+from tests.machine.snapshots import reloaded
 
 START_MS = 1_772_334_000_000  # 2026-03-01T03:00:00Z
 
@@ -60,7 +59,7 @@ async def _names(api: Api, kind: str, **query: Any) -> list[str]:
 
 
 def _reload(api: Api) -> None:
-    api.node.machine = Machine.load(snapshot.decode(snapshot.encode(api.node.machine.dump())))
+    api.node.machine = reloaded(api.node.machine)
 
 
 async def test_longest_queue_first(api: Api, rng: random.Random) -> None:

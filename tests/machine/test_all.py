@@ -5,7 +5,6 @@ To repeat a random walk: pytest "tests/machine/test_all.py::…[number]" --seed 
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -20,7 +19,8 @@ from coterie.machine.entry import LogEntry, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
-from tests.walks import scaled
+from tests.machine.snapshots import encoded_state
+from tests.walks import scaled, walk_rng
 
 ENTRIES = 150
 WALKS = scaled(12)
@@ -32,7 +32,7 @@ Tables = dict[str, list[Any]]
 
 def walk_of(seed: int, number: int) -> AllWalk:
     """Return a random walk."""
-    return AllWalk(random.Random(seed * 10_000 + number))
+    return AllWalk(walk_rng(seed, number))
 
 
 def tables(machine: Machine) -> Tables:
@@ -42,11 +42,6 @@ def tables(machine: Machine) -> Tables:
         if kind not in ("machine", "end"):
             found.setdefault(kind, []).extend(rest[0])
     return found
-
-
-def state(machine: Machine) -> list[bytes]:
-    """Return the whole state, for comparisons."""
-    return [cbor.encode(row) for row in machine.dump()]
 
 
 def things(machine: Machine) -> dict[str, bytes]:
@@ -238,7 +233,7 @@ def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int,
         entry = walk.batch(machine)
         if copy is None or walk.rng.random() < 0.05:
             copy = Machine.load(machine.dump())
-            assert state(copy) == state(machine)
+            assert encoded_state(copy) == encoded_state(machine)
         answers = machine.apply(index, entry)
         assert copy.apply(index, entry) == answers
         assert copy.digest == machine.digest
@@ -248,7 +243,7 @@ def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int,
         assert copy.counts() == machine.counts()
         walk.read(answers)
     assert copy is not None
-    assert state(copy) == state(machine)
+    assert encoded_state(copy) == encoded_state(machine)
 
 
 LOW_LIMITS = {
@@ -323,7 +318,7 @@ def test_invariants_at_the_limits(
                 assert not any(isinstance(single, Refusal) for single in outcome.outcomes)
         walk.read(answers)
         laws.look(machine, answers)
-    assert state(copy) == state(machine)
+    assert encoded_state(copy) == encoded_state(machine)
 
 
 @pytest.mark.parametrize("number", range(WALKS))
@@ -337,10 +332,10 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
         check = machine.checks.get(type(command))
         foretold = None
         if check is not None:
-            before = state(machine)
+            before = encoded_state(machine)
             foretold = check.refusal(command)
             assert isinstance(check.thing(command), tuple)
-            assert state(machine) == before
+            assert encoded_state(machine) == before
         before_things = things(machine)
         request = walk.request(machine, command)
         answers = machine.apply(machine.index + 1, walk.of([request]))

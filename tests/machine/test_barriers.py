@@ -22,11 +22,12 @@ from coterie.api.locks import AcquireLock
 from coterie.api.sessions import CloseSession, SessionClosed
 from coterie.machine.explain import explain
 from coterie.machine.machine import Machine
-from coterie.wire import snapshot
 from tests.machine.barrier_model import BarrierModel
 from tests.machine.drive import Drive, listed
-from tests.machine.naive import Stroll, records_of, step
-from tests.walks import scaled
+from tests.machine.naive import Stroll
+from tests.machine.snapshots import reloaded
+from tests.machine.walk_checks import ENTRIES, compare_step
+from tests.walks import scaled, walk_rng
 
 GATE = "gate"
 
@@ -202,14 +203,9 @@ class BarrierStroll(Stroll):
 @pytest.mark.parametrize("number", range(scaled(20)))
 def test_barriers_answer_as_the_model_does(number: int, seed: int) -> None:
     """All outcomes, positions and deadlines equal those of the model, also after a snapshot."""
-    walk = BarrierStroll(random.Random(seed * 10_000 + number))
+    walk = BarrierStroll(walk_rng(seed, number))
     machine, model = Machine(), BarrierModel()
-    for entry in range(150):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        told = step(machine, now_ms, commands)
-        assert told == model.apply(machine.index, now_ms, commands)
-        walk.read(told)
-        assert machine.next_deadline_ms() == model.next_deadline_ms()
-        assert records_of(machine) == model.records()
+    for entry in range(ENTRIES):
+        compare_step(walk, machine, model)
         if entry % 10 == 0:
-            machine = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
+            machine = reloaded(machine)

@@ -46,10 +46,10 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.api.tickets import ClaimTicket
-from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
+from tests.machine.snapshots import encoded_state, reloaded
 from tests.walks import scaled
 
 
@@ -146,14 +146,14 @@ def test_a_repeat_is_told_what_the_batch_was_told() -> None:
     first = drive.one(batch, key="k")
     refused = drive.one(Batch((ReleaseLock(ann, "b", 1),), atomic=True), key="r")
     assert isinstance(refused, BatchRefused)
-    moved = Drive(Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump()))))
+    moved = Drive(reloaded(drive.machine))
     moved.seqs = dict(drive.seqs)
     assert moved.one(batch, key="k") == first
     assert moved.resolved(seq=2) == first
     assert moved.resolved(seq=3) == refused
     rows = map(cbor.encode, moved.machine.dump())
     drive.one(batch, key="k")
-    assert list(rows) == list(map(cbor.encode, drive.machine.dump()))
+    assert list(rows) == encoded_state(drive.machine)
 
 
 @pytest.mark.parametrize(

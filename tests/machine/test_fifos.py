@@ -42,6 +42,7 @@ from coterie.machine.fifos.holds import HoldStatistics
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
 from tests.machine.drive import Drive, listed
+from tests.machine.snapshots import plain
 
 WAIT, ACCEPT, DONE, UNUSED = 1000, 60, 200, 5000
 
@@ -549,13 +550,6 @@ class TestChecks:
             }
         else:
             assert outcome == refusal
-
-
-def plain(rows: Any) -> Any:
-    """Return rows as they are decoded from bytes."""
-    from tests.machine.test_snapshot import plain as as_plain
-
-    return as_plain(rows)
 
 
 def busy() -> Drive:

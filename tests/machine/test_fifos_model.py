@@ -23,10 +23,11 @@ from coterie.api.fifos import (
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, commands, snapshot
+from coterie.wire import cbor, commands
 from tests.machine.drive import listed
 from tests.machine.fifo_model import FifoModel
-from tests.walks import scaled
+from tests.machine.snapshots import encoded_state, reloaded
+from tests.walks import scaled, walk_rng
 
 WALKS = range(scaled(15))
 ENTRIES = 100
@@ -110,11 +111,6 @@ class FifoWalk:
                 self.turns = [*self.turns, outcome][-6:]
 
 
-def reloaded(machine: Machine) -> Machine:
-    """Return the machine as loaded from a snapshot on disk."""
-    return Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-
-
 def applied(
     machine: Machine, index: int, now_ms: int, asked: list[tuple[int, Command]]
 ) -> list[tuple[int, Outcome]]:
@@ -150,7 +146,7 @@ def same_views(machine: Machine, model: FifoModel) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_fifos_behave_like_the_model(number: int, seed: int) -> None:
     """Compare all outcomes and views after each entry."""
-    walk, machine, model = FifoWalk(random.Random(seed * 10_000 + number)), Machine(), FifoModel()
+    walk, machine, model = FifoWalk(walk_rng(seed, number)), Machine(), FifoModel()
     for index in range(1, ENTRIES + 1):
         asked = walk.entry(machine.next_deadline_ms())
         answers = applied(machine, index, walk.now_ms, asked)
@@ -169,7 +165,7 @@ def test_fifos_keep_their_limits_like_the_model(
     monkeypatch.setattr(limits, "FIFO_TICKETS_MAX", 3)
     monkeypatch.setattr(limits, "PARKED_MAX", 2)
     monkeypatch.setattr(limits, "RECORDS_PER_ROW_MAX", 3)
-    walk, machine, model = FifoWalk(random.Random(seed * 10_000 + number)), Machine(), FifoModel()
+    walk, machine, model = FifoWalk(walk_rng(seed, number)), Machine(), FifoModel()
     for index in range(1, ENTRIES + 1):
         asked = walk.entry(machine.next_deadline_ms())
         answers = applied(machine, index, walk.now_ms, asked)
@@ -181,7 +177,7 @@ def test_fifos_keep_their_limits_like_the_model(
 @pytest.mark.parametrize("number", range(scaled(5)))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """With equal outcomes, digests and snapshots."""
-    walk = FifoWalk(random.Random(seed * 10_000 + 500 + number))
+    walk = FifoWalk(walk_rng(seed, 500 + number))
     steady, moved = Machine(), Machine()
     for index in range(1, ENTRIES + 1):
         asked = walk.entry(steady.next_deadline_ms())
@@ -191,14 +187,14 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
         walk.read(answers)
         if walk.rng.random() < 0.05:
             moved = reloaded(moved)
-            assert list(map(cbor.encode, moved.dump())) == list(map(cbor.encode, steady.dump()))
+            assert encoded_state(moved) == encoded_state(steady)
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
 
 
 @pytest.mark.parametrize("number", range(scaled(5)))
 def test_the_invariants_of_a_fifo(number: int, seed: int) -> None:
     """Only the oldest ticket has its turn; tokens increase; no ticket blocks the others forever."""
-    walk, machine = FifoWalk(random.Random(seed * 10_000 + 900 + number)), Machine()
+    walk, machine = FifoWalk(walk_rng(seed, 900 + number)), Machine()
     tokens: dict[int, tuple[str, str]] = {}
     lines: dict[str, list[int]] = {}
     for index in range(1, ENTRIES + 1):

@@ -61,9 +61,10 @@ from coterie.api.sessions import CloseSession, OpenSession, SessionOpened, Sessi
 from coterie.machine.entry import LogEntry
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
-from coterie.wire import cbor, commands
+from coterie.wire import commands
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive, listed
+from tests.machine.snapshots import encoded_state, plain
 
 MAIL = ("mail",)
 FAILURE = Failure("ValueError", "no such address")
@@ -827,7 +828,7 @@ class TestChecks:
         drive.ask(put(key="k"), put(), put(delay_ms=50))
         (job,) = taken(drive)
         machine = drive.machine
-        before = list(map(cbor.encode, machine.dump()))
+        before = encoded_state(machine)
         made: list[Command] = [
             put(key="k"),
             put(key="new"),
@@ -840,7 +841,7 @@ class TestChecks:
         for command in made:
             check = machine.jobs.checks[type(command)]
             refusal = check.refusal(command)
-            assert list(map(cbor.encode, machine.dump())) == before
+            assert encoded_state(machine) == before
             other = Drive(Machine.load(plain(machine.dump())))
             other.seqs = dict(drive.seqs)
             outcome = other.one(command)
@@ -894,11 +895,6 @@ def test_blockers_are_earlier_waiters() -> None:
 
 
 # Snapshots.
-
-
-def plain(rows: Any) -> Any:
-    """Return records after encoding and decoding, with lists instead of tuples."""
-    return [cbor.decode(cbor.encode(row), max_bytes=10**8) for row in rows]
 
 
 def busy() -> Drive:

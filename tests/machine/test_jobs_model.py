@@ -42,11 +42,12 @@ from coterie.api.jobs import (
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, commands, snapshot
+from coterie.wire import cbor, commands
 from tests.machine.drive import listed
 from tests.machine.job_model import JobModel
 from tests.machine.naive import as_modelled
-from tests.walks import scaled
+from tests.machine.snapshots import reloaded
+from tests.walks import scaled, walk_rng
 
 WALKS = range(scaled(12))
 ENTRIES = 100
@@ -194,16 +195,6 @@ def applied(
     return [(answer.request.seq, as_modelled(answer.outcome)) for answer in answers]
 
 
-def reloaded(machine: Machine) -> Machine:
-    """The same machine after a snapshot on disk."""
-    return Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-
-
-def generator(seed: int, number: int) -> random.Random:
-    """The generator of one walk."""
-    return random.Random(seed * 10_000 + number)
-
-
 @pytest.fixture(autouse=True)
 def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations that run out within a walk, and a kick that is bounded."""
@@ -258,7 +249,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_jobs_are_what_the_model_says(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
-    walk, machine, model = Walk(generator(seed, number)), Machine(), JobModel()
+    walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
@@ -274,7 +265,7 @@ def test_jobs_are_what_the_model_says(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", range(scaled(5)))
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
-    walk, machine, model = Walk(generator(seed, 1000 + number)), Machine(), JobModel()
+    walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         told = applied(machine, index, walk, made)
@@ -288,7 +279,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
 @pytest.mark.parametrize("number", range(scaled(5)))
 def test_jobs_from_a_snapshot_go_on_as_they_were(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = Walk(generator(seed, number)), Machine(), Machine()
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
@@ -299,9 +290,7 @@ def test_jobs_from_a_snapshot_go_on_as_they_were(number: int, seed: int) -> None
         assert moved.next_wall_ms() == steady.next_wall_ms()
         walk.read(told)
         if index in moves:
-            before = list(moved.dump())
             moved = reloaded(moved)
-            assert list(map(cbor.encode, moved.dump())) == list(map(cbor.encode, before))
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
 
 
@@ -371,7 +360,7 @@ class Laws:
 @pytest.mark.parametrize("number", WALKS)
 def test_the_laws_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
-    walk, machine, laws = Walk(generator(seed, number)), Machine(), Laws()
+    walk, machine, laws = Walk(walk_rng(seed, number)), Machine(), Laws()
     asked: dict[int, Command] = {}
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
@@ -385,7 +374,7 @@ def test_a_walk_meets_what_it_should_meet() -> None:
     """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(generator(0, number)), Machine()
+        walk, machine = Walk(walk_rng(0, number)), Machine()
         for index in range(1, ENTRIES + 1):
             made = walk.entry(machine.next_deadline_ms())
             told = applied(machine, index, walk, made)

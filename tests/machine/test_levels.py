@@ -17,9 +17,10 @@ from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.machine.entry import LogEntry
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, commands, snapshot
+from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
+from tests.machine.snapshots import reloaded
 from tests.next_version import next_version
 from tests.wire import record_levels
 
@@ -136,7 +137,7 @@ def test_the_level_rises_after_its_entry() -> None:
     assert drive.machine.core.at_level({1: "old", 2: "new", 3: "newer"}) == "new"
     # A repeat changes nothing.
     assert drive.ask(RaiseLevel(1, "0.2.0")) == [LevelRaised(2)]
-    copy = Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
+    copy = reloaded(drive.machine)
     assert (copy.level, copy.digest) == (2, drive.machine.digest)
 
 

@@ -5,8 +5,6 @@ A failing test prints its number. `--seed N` selects other entries.
 
 from __future__ import annotations
 
-import random
-
 import pytest
 
 from coterie.api import limits
@@ -23,28 +21,20 @@ from coterie.api.sessions import (
 )
 from coterie.machine.entry import LogEntry, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, snapshot
+from coterie.wire import cbor
 from tests.machine.model import Model
+from tests.machine.snapshots import reloaded
 from tests.machine.walk import LOCKS, Walk
+from tests.walks import walk_rng
 
 WALKS = range(100)
 ENTRIES = 100
 
 
-def reloaded(machine: Machine) -> Machine:
-    """Return the machine after saving and loading it."""
-    return Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-
-
-def generator(seed: int, number: int) -> random.Random:
-    """Return the random generator of one test case."""
-    return random.Random(seed * 10_000 + number)
-
-
 @pytest.mark.parametrize("number", WALKS)
 def test_the_machine_answers_as_the_model_does(number: int, seed: int) -> None:
     """All outcomes are those of the model, in the same order."""
-    walk, machine, model = Walk(generator(seed, number)), Machine(level=LEVEL), Model()
+    walk, machine, model = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Model()
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 1, 7))
@@ -62,7 +52,7 @@ def test_the_machine_answers_as_the_model_does_where_many_locks_are_asked_for_at
 ) -> None:
     """A few sessions acquire several locks and single ones, in random order."""
     walk, machine, model = (
-        Walk(generator(seed, 2000 + number), several=0.6),
+        Walk(walk_rng(seed, 2000 + number), several=0.6),
         Machine(level=LEVEL),
         Model(),
     )
@@ -89,7 +79,7 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 4)
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEY_MS", 60)
     monkeypatch.setattr(limits, "RECORDS_PER_ROW_MAX", 3)
-    walk, machine, model = Walk(generator(seed, 1000 + number)), Machine(level=LEVEL), Model()
+    walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(level=LEVEL), Model()
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(machine.next_deadline_ms())
         answers = machine.apply(index, batch)
@@ -103,7 +93,7 @@ def test_a_machine_from_a_snapshot_goes_on_as_the_one_it_was_taken_of(
     number: int, seed: int
 ) -> None:
     """Two machines with the same log have equal outcomes, digests and dumps, even if one was loaded."""
-    walk, steady, moved = Walk(generator(seed, number)), Machine(level=LEVEL), Machine(level=LEVEL)
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Machine(level=LEVEL)
     moves = set(walk.rng.sample(range(ENTRIES), 5))
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(steady.next_deadline_ms())
@@ -112,16 +102,14 @@ def test_a_machine_from_a_snapshot_goes_on_as_the_one_it_was_taken_of(
         assert moved.digest == steady.digest
         walk.read(answers)
         if index in moves:
-            before = list(moved.dump())
             moved = reloaded(moved)
-            assert list(map(cbor.encode, moved.dump())) == list(map(cbor.encode, before))
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
 
 
 @pytest.mark.parametrize("number", WALKS)
 def test_the_laws_hold_on_every_walk(number: int, seed: int) -> None:
     """Check mutual exclusion, tokens, TTLs, the end of sessions, and exactly-once execution."""
-    walk, machine, laws = Walk(generator(seed, number)), Machine(level=LEVEL), Laws()
+    walk, machine, laws = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Laws()
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(machine.next_deadline_ms())
         answers = machine.apply(index, batch)
@@ -256,7 +244,7 @@ def test_a_walk_meets_what_it_should_meet() -> None:
     """All types of outcomes occur."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(generator(0, number)), Machine(level=LEVEL)
+        walk, machine = Walk(walk_rng(0, number)), Machine(level=LEVEL)
         for index in range(1, ENTRIES + 1):
             batch = walk.batch(machine.next_deadline_ms())
             answers = machine.apply(index, batch)

@@ -37,6 +37,7 @@ from coterie.machine.primitive import Blocker
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
+from tests.machine.snapshots import encoded_state
 
 
 def both(*names: str, shared: bool = False) -> tuple[tuple[str, bool], ...]:
@@ -368,7 +369,7 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
     rows = list(steady.machine.dump())
     moved = Drive(Machine.load(snapshot.decode(snapshot.encode(rows))))
     moved.seqs = dict(steady.seqs)
-    assert list(map(cbor.encode, moved.machine.dump())) == list(map(cbor.encode, rows))
+    assert encoded_state(moved.machine) == list(map(cbor.encode, rows))
     outcomes: list[list[Outcome]] = [
         drive.ask(ReleaseLock("1-s", "b", 3)) for drive in (steady, moved)
     ]

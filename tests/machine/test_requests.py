@@ -28,8 +28,8 @@ from coterie.client.core import new_key
 from coterie.machine.entry import Group, LogRequest, Origin, RequestId
 from coterie.machine.machine import Machine
 from coterie.machine.requests import RequestMemory, size_of
-from coterie.wire import snapshot
 from tests.machine.drive import Drive
+from tests.machine.snapshots import reloaded
 
 DAY_MS = limits.IDEMPOTENCY_KEY_MS
 
@@ -374,7 +374,7 @@ class TestKeys:
             drive.ask(ReserveJobs(("mail",)), key=key, fingerprint=b"f")
         assert list(drive.machine.requests.keys) == ["c", "d"]
         size = drive.machine.requests.key_bytes
-        loaded = Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
+        loaded = reloaded(drive.machine)
         assert loaded.requests.key_bytes == size > 2_000
         drive.ask(PutJob("mail", b"x" * 5_000))
         drive.ask(ReserveJobs(("mail",)), key="large", fingerprint=b"f")

@@ -23,7 +23,7 @@ from coterie.api.rooms import (
 )
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
-from tests.machine.test_snapshot import plain
+from tests.machine.snapshots import plain
 
 EVERY = 20_000
 

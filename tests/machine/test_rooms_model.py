@@ -23,9 +23,10 @@ from coterie.api.rooms import (
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, commands, snapshot
+from coterie.wire import commands
 from tests.machine.drive import listed
-from tests.walks import scaled
+from tests.machine.snapshots import reloaded
+from tests.walks import scaled, walk_rng
 
 WALKS = range(scaled(20))
 ENTRIES = 120
@@ -212,7 +213,7 @@ def applied(machine: Machine, index: int, now_ms: int, asked: list[Command]) -> 
 @pytest.mark.parametrize("number", WALKS)
 def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
     """After each entry, compare all outcomes and the status of every place."""
-    walk, machine, model = RoomWalk(random.Random(seed * 10_000 + number)), Machine(), RoomModel()
+    walk, machine, model = RoomWalk(walk_rng(seed, number)), Machine(), RoomModel()
     for index in range(1, ENTRIES + 1):
         asked = walk.entry(machine.next_deadline_ms())
         answers = applied(machine, index, walk.now_ms, asked)
@@ -233,9 +234,7 @@ def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
                 told = (place.status, place.ahead, place.eta_ms)
                 assert told == model.place(room, position)
         if walk.rng.random() < 0.05:
-            rows = list(map(cbor.encode, machine.dump()))
-            machine = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-            assert list(map(cbor.encode, machine.dump())) == rows
+            machine = reloaded(machine)
     for room in model.rooms:
         gaps = [after - before for before, after in zip(room.steps, room.steps[1:], strict=False)]
         assert all(gap > 0 for gap in gaps)
@@ -244,7 +243,7 @@ def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_the_invariants_of_a_room(number: int, seed: int) -> None:
     """Places are assigned once, in order, and never go back; the window makes one step per interval."""
-    walk, machine = RoomWalk(random.Random(seed * 10_000 + 500 + number)), Machine()
+    walk, machine = RoomWalk(walk_rng(seed, 500 + number)), Machine()
     given: dict[tuple[str, int], int] = {}
     moved: dict[int, int] = {}
     order = ("waiting", "active", "expired")

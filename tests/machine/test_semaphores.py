@@ -35,10 +35,9 @@ from coterie.api.semaphores import (
 from coterie.api.sessions import CloseSession, SessionClosed
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
-from coterie.wire import snapshot
 from tests.machine.drive import Drive, listed
 from tests.machine.semaphore_model import view_of
-from tests.machine.test_snapshot import plain
+from tests.machine.snapshots import plain, reloaded
 
 
 def ask(session: str, units: int = 1, wait_ms: int = 0, priority: int = 0) -> AcquireSemaphore:
@@ -350,8 +349,7 @@ def busy() -> Machine:
 class TestSnapshots:
     def test_a_loaded_machine_is_equal(self) -> None:
         machine = busy()
-        loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-        assert plain(loaded.dump()) == plain(machine.dump())
+        loaded = reloaded(machine)
         assert loaded.counts() == machine.counts()
         assert listed(loaded.semaphores, 20) == listed(machine.semaphores, 20)
         assert loaded.sessions.list(20) == machine.sessions.list(20)

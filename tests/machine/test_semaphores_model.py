@@ -21,13 +21,18 @@ from coterie.api.semaphores import (
 )
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, snapshot
-from tests.machine.naive import Stroll, batch_of, records_of, step
+from tests.machine.naive import Stroll
 from tests.machine.semaphore_model import SemaphoreModel
-from tests.walks import scaled
+from tests.machine.walk_checks import (
+    ENTRIES,
+    check_predictions,
+    check_snapshots,
+    compare_step,
+    steps,
+)
+from tests.walks import scaled, walk_rng
 
 WALKS = range(scaled(20))
-ENTRIES = 150
 NAMES = ("door", "gate")
 
 
@@ -65,22 +70,16 @@ class SemaphoreStroll(Stroll):
             self.grants = [*self.grants[-8:], outcome]
 
 
-def stroll(seed: int, number: int) -> SemaphoreStroll:
-    """One walk."""
-    return SemaphoreStroll(random.Random(seed * 10_000 + number))
-
-
 @pytest.mark.parametrize("number", WALKS)
 def test_semaphores_answer_as_the_model_does(number: int, seed: int) -> None:
     """All outcomes, views and deadlines equal those of the model."""
-    walk, machine, model = stroll(seed, number), Machine(level=LEVEL), SemaphoreModel()
+    walk, machine, model = (
+        SemaphoreStroll(walk_rng(seed, number)),
+        Machine(level=LEVEL),
+        SemaphoreModel(),
+    )
     for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        told = step(machine, now_ms, commands)
-        assert told == model.apply(machine.index, now_ms, commands)
-        walk.read(told)
-        assert machine.next_deadline_ms() == model.next_deadline_ms()
-        assert records_of(machine) == model.records()
+        compare_step(walk, machine, model)
         for name in NAMES:
             assert machine.semaphores.view(name, machine.now_ms) == model.view(name)
         counts = machine.counts()
@@ -96,28 +95,14 @@ def test_semaphores_from_a_snapshot_go_on_as_the_ones_it_was_taken_of(
     number: int, seed: int
 ) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = stroll(seed, number), Machine(level=LEVEL), Machine(level=LEVEL)
-    moves = set(walk.rng.sample(range(ENTRIES), 5))
-    for index in range(1, ENTRIES + 1):
-        now_ms, commands = walk.entry(steady.next_deadline_ms())
-        told = step(steady, now_ms, commands)
-        assert step(moved, now_ms, commands) == told
-        assert moved.digest == steady.digest
-        walk.read(told)
-        if index in moves:
-            before = list(map(cbor.encode, moved.dump()))
-            moved = Machine.load(snapshot.decode(snapshot.encode(moved.dump())))
-            assert list(map(cbor.encode, moved.dump())) == before
-    assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
+    check_snapshots(SemaphoreStroll(walk_rng(seed, number)), LEVEL)
 
 
 @pytest.mark.parametrize("number", WALKS)
 def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
     """Check by the events: capacity, conservation, one end per grant, increasing tokens."""
-    walk, machine, book = stroll(seed, number), Machine(level=LEVEL), Book()
-    for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        walk.read(step(machine, now_ms, commands))
+    walk, machine, book = SemaphoreStroll(walk_rng(seed, number)), Machine(level=LEVEL), Book()
+    for _ in steps(walk, machine):
         for event in machine.core.events:
             book.hear(event)
         for name in NAMES:
@@ -186,12 +171,8 @@ def test_a_walk_meets_what_it_should_meet() -> None:
     """All types of outcomes of semaphores occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = stroll(0, number), Machine(level=LEVEL)
-        for _ in range(ENTRIES):
-            now_ms, commands = walk.entry(machine.next_deadline_ms())
-            told = step(machine, now_ms, commands)
-            walk.read(told)
-            met.update(type(outcome).__name__ for _, outcome in told)
+        for outcomes in steps(SemaphoreStroll(walk_rng(0, number)), Machine(level=LEVEL)):
+            met.update(type(outcome).__name__ for outcome in outcomes)
     assert met >= {
         Queued.__name__,
         "NotHolder",
@@ -212,29 +193,8 @@ def test_a_walk_meets_what_it_should_meet() -> None:
 @pytest.mark.parametrize("number", range(scaled(8)))
 def test_a_check_foretells_the_refusal(number: int, seed: int) -> None:
     """The check of a command predicts its refusal, and changes nothing."""
-    walk, machine = stroll(seed, number), Machine(level=LEVEL)
-    for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        walk.read(step(machine, now_ms, []))
-        for seq, command in commands:
-            foretold = None
-            check = machine.semaphores.checks.get(type(command))
-            if check is not None:
-                before = list(map(cbor.encode, machine.dump()))
-                foretold = check.refusal(command)
-                assert list(map(cbor.encode, machine.dump())) == before
-            (answer,) = [
-                a.outcome
-                for a in machine.apply(machine.index + 1, batch_of(now_ms, [(seq, command)]))
-                if a.request.seq == seq
-            ]
-            walk.read([(seq, answer)])
-            if foretold is not None:
-                assert answer == foretold or isinstance(answer, Queued)
-            elif check is not None:
-                assert type(answer).__name__ in {
-                    "SemaphoreSet",
-                    "SemaphoreDeleted",
-                    "UnitsGranted",
-                    "UnitsReleased",
-                }
+    machine = Machine(level=LEVEL)
+    successes = {"SemaphoreSet", "SemaphoreDeleted", "UnitsGranted", "UnitsReleased"}
+    check_predictions(
+        SemaphoreStroll(walk_rng(seed, number)), machine, machine.semaphores, successes
+    )

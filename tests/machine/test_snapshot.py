@@ -18,11 +18,7 @@ from coterie.machine.entry import RequestId
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.drive import Drive, listed
-
-
-def plain(rows: Any) -> Any:
-    """Return the rows as they are decoded, with lists instead of tuples."""
-    return [cbor.decode(cbor.encode(row), max_bytes=10**8) for row in rows]
+from tests.machine.snapshots import plain
 
 
 def busy() -> Drive:

@@ -53,7 +53,6 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.entry import Group, LogEntry
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
 from tests.machine.drive import Drive
@@ -61,14 +60,6 @@ from tests.machine.drive import Drive
 
 class WallDrive(Drive):
     """A state machine with a wall clock that the test sets."""
-
-    wall_ms = 0
-
-    def entry(self, now_ms: int, *groups: Group) -> list[Outcome]:
-        """Apply an entry."""
-        answers = self.machine.apply(self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups))
-        self.told = [(a.request.node, a.request.seq, a.outcome) for a in answers]
-        return [answer.outcome for answer in answers]
 
     def wall(self, wall_ms: int) -> None:
         """Set the wall clock, and apply an empty entry."""

@@ -72,26 +72,17 @@ from coterie.api.tasks import (
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, commands, snapshot
+from coterie.wire import commands
 from tests.machine.drive import listed
-from tests.machine.naive import as_modelled
+from tests.machine.naive import NaiveSession, as_modelled
 from tests.machine.returns import Returns
-from tests.walks import scaled
+from tests.machine.snapshots import reloaded
+from tests.walks import scaled, walk_rng
 
 POOLS = ("p", "q")
 IDS = ("a", "b", "c", "d", "e", "f", "g", "h")
 WALKS = range(scaled(25))
 ENTRIES = 120
-
-
-@dataclass
-class MSession:
-    """A session; things counts its pools, tasks and waits."""
-
-    id: str
-    token: int
-    ttl_ms: int
-    ends_ms: int
 
 
 @dataclass
@@ -167,7 +158,7 @@ class Model:
 
     def __init__(self) -> None:
         self.index = self.time_ms = self.wall_ms = self.token = self.order = 0
-        self.sessions: list[MSession] = []
+        self.sessions: list[NaiveSession] = []
         self.pools: list[MPool] = []
         self.tasks: list[MTask] = []
         self.runs: list[MRun] = []
@@ -233,7 +224,7 @@ class Model:
 
     # Queries.
 
-    def session(self, id: str) -> MSession | None:
+    def session(self, id: str) -> NaiveSession | None:
         return next((s for s in self.sessions if s.id == id), None)
 
     def pool(self, name: str) -> MPool | None:
@@ -338,7 +329,7 @@ class Model:
         if all(w.arrival != wait.arrival for w in self.waits):
             self.returns.left(wait.session, wait.pool, wait.arrival, wait.since_ms, self.time_ms)
 
-    def end(self, session: MSession, expired: bool = False) -> list[str]:
+    def end(self, session: NaiveSession, expired: bool = False) -> list[str]:
         """End a session, and return the pools to check."""
         self.sessions.remove(session)
         held = sorted((r for r in self.runs if r.session == session.id), key=lambda r: r.token)
@@ -512,7 +503,7 @@ class Model:
     def command(self, command: Command, id: RequestId) -> Outcome:
         if isinstance(command, OpenSession):
             token = self.next_token()
-            session = MSession(
+            session = NaiveSession(
                 f"{token:x}-{command.nonce}", token, command.ttl_ms, self.time_ms + command.ttl_ms
             )
             self.sessions.append(session)
@@ -1122,17 +1113,9 @@ class Laws:
                 )
 
 
-def reloaded(machine: Machine) -> Machine:
-    """Return the state machine after a snapshot, which must be equal."""
-    rows = [cbor.encode(row) for row in machine.dump()]
-    loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-    assert [cbor.encode(row) for row in loaded.dump()] == rows
-    return loaded
-
-
 def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
     """Run a walk, and return the types of its outcomes."""
-    walk = Walk(random.Random(seed * 10_000 + number))
+    walk = Walk(walk_rng(seed, number))
     machine, model, laws = Machine(), Model(), Laws(walk.some_are_choosy)
     met: set[str] = set()
     index = 0

@@ -40,9 +40,8 @@ from coterie.api.tickets import (
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Blocker
-from coterie.wire import snapshot
 from tests.machine.drive import Drive, listed
-from tests.machine.test_snapshot import plain
+from tests.machine.snapshots import plain, reloaded
 from tests.machine.ticket_model import resource_view, ticket_view
 
 
@@ -149,7 +148,7 @@ class TestIssue:
         assert isinstance(swept, SessionOpened)
         drive.ask(issue(provider, "t"), issue(swept.session, "t"), CloseSession(swept.session))
         drive.ask(issue(provider, "t"))
-        Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
+        reloaded(drive.machine)
 
     def test_serves_a_waiting_claim(self) -> None:
         """In the same entry; the resource did not have to exist."""
@@ -468,8 +467,7 @@ class TestSnapshots:
     def test_a_loaded_machine_is_the_same(self) -> None:
         """Rows, counts, views, and the records of sessions."""
         machine = busy()
-        loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
-        assert plain(loaded.dump()) == plain(machine.dump())
+        loaded = reloaded(machine)
         assert loaded.counts() == machine.counts()
         assert listed(loaded.tickets, 20) == listed(machine.tickets, 20)
         assert loaded.sessions.list(20) == machine.sessions.list(20)
@@ -483,7 +481,7 @@ class TestSnapshots:
             PutJob("mail", b"{}", is_text),
             PutTasks("pool", (NewTask("a", b"{}", is_text),)),
         )
-        drive.machine = Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
+        drive.machine = reloaded(drive.machine)
         told = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
         claimed, reserved, given = told
         assert isinstance(claimed, TicketClaimed)

@@ -21,13 +21,18 @@ from coterie.api.tickets import (
 )
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, snapshot
-from tests.machine.naive import Stroll, batch_of, records_of, step
+from tests.machine.naive import Stroll
 from tests.machine.ticket_model import TicketModel
-from tests.walks import scaled
+from tests.machine.walk_checks import (
+    ENTRIES,
+    check_predictions,
+    check_snapshots,
+    compare_step,
+    steps,
+)
+from tests.walks import scaled, walk_rng
 
 WALKS = range(scaled(20))
-ENTRIES = 150
 NAMES = ("printers", "seats")
 TICKETS = ("a", "b", "c")
 
@@ -68,22 +73,12 @@ class TicketStroll(Stroll):
             self.claims = [*self.claims[-6:], outcome]
 
 
-def stroll(seed: int, number: int) -> TicketStroll:
-    """Return a random walk."""
-    return TicketStroll(random.Random(seed * 10_000 + number))
-
-
 @pytest.mark.parametrize("number", WALKS)
 def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
     """Compare all outcomes, views and deadlines."""
-    walk, machine, model = stroll(seed, number), Machine(), TicketModel()
+    walk, machine, model = TicketStroll(walk_rng(seed, number)), Machine(), TicketModel()
     for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        told = step(machine, now_ms, commands)
-        assert told == model.apply(machine.index, now_ms, commands)
-        walk.read(told)
-        assert machine.next_deadline_ms() == model.next_deadline_ms()
-        assert records_of(machine) == model.records()
+        compare_step(walk, machine, model)
         for name in NAMES:
             assert machine.tickets.view(name, machine.now_ms) == model.view(name)
             for ticket in TICKETS:
@@ -102,28 +97,14 @@ def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """With equal outcomes, digests and snapshots."""
-    walk, steady, moved = stroll(seed, number), Machine(), Machine()
-    moves = set(walk.rng.sample(range(ENTRIES), 5))
-    for index in range(1, ENTRIES + 1):
-        now_ms, commands = walk.entry(steady.next_deadline_ms())
-        told = step(steady, now_ms, commands)
-        assert step(moved, now_ms, commands) == told
-        assert moved.digest == steady.digest
-        walk.read(told)
-        if index in moves:
-            before = list(map(cbor.encode, moved.dump()))
-            moved = Machine.load(snapshot.decode(snapshot.encode(moved.dump())))
-            assert list(map(cbor.encode, moved.dump())) == before
-    assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
+    check_snapshots(TicketStroll(walk_rng(seed, number)))
 
 
 @pytest.mark.parametrize("number", WALKS)
 def test_a_ticket_has_only_one_claimant(number: int, seed: int) -> None:
     """Judged by the events alone."""
-    walk, machine, book = stroll(seed, number), Machine(), Book()
-    for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        walk.read(step(machine, now_ms, commands))
+    walk, machine, book = TicketStroll(walk_rng(seed, number)), Machine(), Book()
+    for _ in steps(walk, machine):
         for event in machine.core.events:
             book.hear(event)
         pictures: dict[tuple[str, str], TicketView] = {}
@@ -194,12 +175,8 @@ def test_the_book_detects_errors() -> None:
 def test_the_walks_cover_every_outcome() -> None:
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = stroll(0, number), Machine()
-        for _ in range(ENTRIES):
-            now_ms, commands = walk.entry(machine.next_deadline_ms())
-            told = step(machine, now_ms, commands)
-            walk.read(told)
-            met.update(type(outcome).__name__ for _, outcome in told)
+        for outcomes in steps(TicketStroll(walk_rng(0, number)), Machine()):
+            met.update(type(outcome).__name__ for outcome in outcomes)
     assert met >= {
         Queued.__name__,
         "NoTicketFree",
@@ -220,29 +197,6 @@ def test_the_walks_cover_every_outcome() -> None:
 @pytest.mark.parametrize("number", range(scaled(8)))
 def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """It changes nothing."""
-    walk, machine = stroll(seed, number), Machine()
-    for _ in range(ENTRIES):
-        now_ms, commands = walk.entry(machine.next_deadline_ms())
-        walk.read(step(machine, now_ms, []))
-        for seq, command in commands:
-            foretold = None
-            check = machine.tickets.checks.get(type(command))
-            if check is not None:
-                before = list(map(cbor.encode, machine.dump()))
-                foretold = check.refusal(command)
-                assert list(map(cbor.encode, machine.dump())) == before
-            (answer,) = [
-                a.outcome
-                for a in machine.apply(machine.index + 1, batch_of(now_ms, [(seq, command)]))
-                if a.request.seq == seq
-            ]
-            walk.read([(seq, answer)])
-            if foretold is not None:
-                assert answer == foretold or isinstance(answer, Queued)
-            elif check is not None:
-                assert type(answer).__name__ in {
-                    "TicketClaimed",
-                    "TicketIssued",
-                    "TicketReleased",
-                    "TicketRevoked",
-                }
+    machine = Machine()
+    successes = {"TicketClaimed", "TicketIssued", "TicketReleased", "TicketRevoked"}
+    check_predictions(TicketStroll(walk_rng(seed, number)), machine, machine.tickets, successes)

@@ -37,9 +37,9 @@ from coterie.api.tickets import (
 )
 from coterie.machine import ksuids
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, snapshot
 from tests.machine.drive import Drive, listed
-from tests.walks import scaled
+from tests.machine.snapshots import reloaded
+from tests.walks import scaled, walk_rng
 
 SWEEP_MS = 500
 WALKS = range(scaled(10))
@@ -94,7 +94,7 @@ def test_an_imported_session_keeps_its_id() -> None:
     take = OpenSession("k", 600, sweep_ms=SWEEP_MS, ksuid=whole)
     assert drive.one(take) == drive.one(take) == SessionOpened(id, 600, 1)
     after = opened(drive)
-    drive.machine = Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
+    drive.machine = reloaded(drive.machine)
     assert [s.session for s in drive.machine.sessions.list(0, after=id)] == [after]
     assert drive.one(KeepAlive(id)) == SessionRenewed(id, 1000)
     drive.at(1000)
@@ -370,7 +370,7 @@ def any_command(rng: random.Random, sessions: list[str]) -> Command:
 @pytest.mark.parametrize("number", WALKS)
 def test_tickets_behave_like_those_of_ticketd(number: int, seed: int) -> None:
     """Compare all outcomes and the whole state, with snapshots in between."""
-    rng = random.Random(seed * 10_000 + number)
+    rng = walk_rng(seed, number)
     drive, plain = Drive(), Plain()
     sessions: list[str] = []
     now_ms = 0
@@ -392,9 +392,7 @@ def test_tickets_behave_like_those_of_ticketd(number: int, seed: int) -> None:
         if told == "gone":
             sessions = [id for id in sessions if id in plain.sessions]
         if rng.random() < 0.05:
-            before = list(map(cbor.encode, drive.machine.dump()))
-            drive.machine = Machine.load(snapshot.decode(snapshot.encode(drive.machine.dump())))
-            assert list(map(cbor.encode, drive.machine.dump())) == before
+            drive.machine = reloaded(drive.machine)
         assert state_of(drive.machine) == {
             name: (
                 resource.is_lock,

@@ -30,7 +30,7 @@ from coterie.api.base import Command
 from coterie.api.contract import COMMANDS
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
-from coterie.wire import snapshot
+from tests.machine.snapshots import reloaded
 
 FOLDER = Path(__file__).parent.parent / "transcripts"
 
@@ -63,7 +63,7 @@ def replay(text: str) -> str:
             is_asking = False
             lines.append(line)
             if line == "(reload)":
-                machine = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
+                machine = reloaded(machine)
                 lines.append("")
         elif match := _ENTRY.fullmatch(line):
             finish()
