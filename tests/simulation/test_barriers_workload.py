@@ -10,7 +10,6 @@ from coterie.api.barriers import EnterBarrier, LeaveBarrier
 from coterie.api.sessions import CloseSession
 from coterie.machine.barriers import Barrier, Barriers
 from tests.simulation import test_timeline
-from tests.simulation.timeline import Timeline
 from tests.simulation.workloads.barriers import BarrierBook
 
 PAIR = "sim-pair"
@@ -18,10 +17,7 @@ PAIR = "sim-pair"
 
 def complaints() -> list[str]:
     """Return the violations of two rounds, one of which ends with a session."""
-    found: list[str] = []
-    bench = test_timeline.Bench()
-    book = BarrierBook(lambda law, _: found.append(law))
-    bench.timeline = Timeline(lambda: bench.now_us, lambda law, _: found.append(law), [book])
+    bench = test_timeline.Bench(BarrierBook)
     a, b, c = bench.open(), bench.open(), bench.open()
 
     def leave(session: str) -> LeaveBarrier:
@@ -36,7 +32,7 @@ def complaints() -> list[str]:
     bench.do(CloseSession(b))
     bench.do(CloseSession(c))
     bench.do(leave(a))
-    return found
+    return bench.complaints
 
 
 def test_a_valid_history_is_accepted() -> None:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator
-
 import pytest
 
 from coterie.api.jobs import Cancelled
@@ -13,19 +10,9 @@ from coterie.machine.jobs.jobs import Jobs
 from coterie.machine.jobs.store import JobStore
 from coterie.machine.jobs.tubes import Hold, Job, Tube
 from jepsen.zoo.species import edited
-from tests.simulation.report import Job as Seed
-from tests.simulation.report import run_job
+from tests.simulation.planted import Plant, assert_detected
 
-SEEDS = range(12)
-Plant = Callable[[pytest.MonkeyPatch], None]
-
-
-@pytest.fixture(autouse=True)
-def quiet() -> Iterator[None]:
-    """Disable the log of the library, because errors are expected."""
-    logging.disable(logging.CRITICAL)
-    yield
-    logging.disable(logging.NOTSET)
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def any_token_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -141,9 +128,4 @@ def test_a_planted_bug_is_detected(
     plant: Plant, laws: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    for seed in SEEDS:
-        result = run_job(Seed(seed, "mixed", None, 15.0, workload="jobs"))
-        if result.invariant is not None:
-            assert result.invariant in laws, result.detail
-            return
-    pytest.fail(f"no seed of {SEEDS} finds it")
+    assert_detected("jobs", laws)

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator
-
 import pytest
 
 from coterie.api.batch import Batch
@@ -15,18 +12,10 @@ from coterie.machine.locks import records as lockbook
 from coterie.machine.locks.multilocks import MultiLocks
 from coterie.machine.locks.records import Lock, LockTable, MultiLockWait, Wants
 from coterie.machine.sessions import Session
+from tests.simulation.planted import SEEDS, Plant
 from tests.simulation.report import Job, run_job
 
-SEEDS = range(12)
-Plant = Callable[[pytest.MonkeyPatch], None]
-
-
-@pytest.fixture(autouse=True)
-def quiet() -> Iterator[None]:
-    """Disable the log of the library, because errors are expected."""
-    logging.disable(logging.CRITICAL)
-    yield
-    logging.disable(logging.NOTSET)
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def several_locks_are_overtaken(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,6 @@ from coterie.api.sessions import CloseSession
 from coterie.machine.core import Core
 from coterie.machine.semaphores import Semaphore, Semaphores
 from tests.simulation import test_timeline
-from tests.simulation.timeline import Timeline
 from tests.simulation.workloads.semaphores import SEMAPHORES, SemaphoreBook
 
 DOCK, PIER = SEMAPHORES
@@ -21,12 +20,7 @@ class Bench(test_timeline.Bench):
     """A timeline with the book of semaphores."""
 
     def __init__(self) -> None:
-        super().__init__()
-
-        def complain(law: str, _: str) -> None:
-            self.complaints.append(law)
-
-        self.timeline = Timeline(lambda: self.now_us, complain, [SemaphoreBook(complain)])
+        super().__init__(SemaphoreBook)
 
     def acquire(self, session: str, units: int = 1, wait_ms: int = 0) -> Any:
         """Acquire units of the semaphore "dock", and return the outcome."""

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator
-
 import pytest
 
 from coterie.machine.sessions import Owned, Session
@@ -14,18 +11,9 @@ from coterie.machine.tasks.runs import Runs
 from coterie.machine.tasks.slots import Slots
 from coterie.machine.tasks.tasks import Tasks
 from coterie.node import schedules
-from tests.simulation.report import Job, run_job
+from tests.simulation.planted import Plant, assert_detected
 
-SEEDS = range(12)
-Plant = Callable[[pytest.MonkeyPatch], None]
-
-
-@pytest.fixture(autouse=True)
-def quiet() -> Iterator[None]:
-    """Disable the log of the library, because errors are expected."""
-    logging.disable(logging.CRITICAL)
-    yield
-    logging.disable(logging.NOTSET)
+pytestmark = pytest.mark.usefixtures("quiet")
 
 
 def any_token_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,9 +118,4 @@ def test_a_planted_bug_is_detected(
     plant: Plant, laws: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    for seed in SEEDS:
-        result = run_job(Job(seed, "mixed", None, 15.0, workload="tasks"))
-        if result.invariant is not None:
-            assert result.invariant in laws, result.detail
-            return
-    pytest.fail(f"no seed of {SEEDS} finds it")
+    assert_detected("tasks", laws)

@@ -14,7 +14,6 @@ from coterie.machine.tickets import tickets
 from coterie.machine.tickets.resources import Resource
 from coterie.machine.tickets.tickets import Tickets
 from tests.simulation import test_timeline
-from tests.simulation.timeline import Timeline
 from tests.simulation.workloads.tickets import RESOURCES, TicketBook
 
 LAB, SEATS = RESOURCES
@@ -24,12 +23,7 @@ class Bench(test_timeline.Bench):
     """Runs a timeline, and checks it with the book of tickets."""
 
     def __init__(self) -> None:
-        super().__init__()
-
-        def complain(law: str, _: str) -> None:
-            self.complaints.append(law)
-
-        self.timeline = Timeline(lambda: self.now_us, complain, [TicketBook(complain)])
+        super().__init__(TicketBook)
 
     def claim(self, session: str, **more: Any) -> Any:
         """Claim a ticket of the resource "lab", and return the outcome."""

@@ -23,20 +23,21 @@ from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.simulation.timeline import Timeline
+from tests.simulation.workloads.base import Book
 from tests.simulation.workloads.locks import LockBook
 
 
 class Bench:
     """A timeline with a state machine that can return wrong outcomes."""
 
-    def __init__(self) -> None:
+    def __init__(self, book: type[Book] = LockBook) -> None:
         self.now_us = 0
         self.complaints: list[str] = []
 
         def complain(law: str, _: str) -> None:
             self.complaints.append(law)
 
-        self.timeline = Timeline(lambda: self.now_us, complain, [LockBook(complain)])
+        self.timeline = Timeline(lambda: self.now_us, complain, [book(complain)])
         self.index = 1
         self.seq = 0
         self.now_ms = 0
