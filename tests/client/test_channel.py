@@ -19,7 +19,8 @@ from coterie.gateway.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Way
-from tests.client.test_networks import PATIENT, until
+from tests.client.test_networks import PATIENT
+from tests.polling import until
 
 HOUR_MS = 3_600_000
 SECRET = b"secret"

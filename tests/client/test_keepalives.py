@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -15,7 +14,7 @@ from coterie.client.core import Request, Response
 from coterie.client.keepalives import SESSIONS_MAX, renewed_in
 from coterie.client.refusals import SessionExpired
 from coterie.errors import Indefinite, Timeout
-from coterie.testing.served_node import ServedNode, running_node
+from coterie.testing.served_node import ServedNode
 
 pytestmark = pytest.mark.both_loops
 
@@ -36,13 +35,6 @@ class Counting(Client):
         if self.is_deaf:
             raise Timeout("no answer")
         return await super().call(request, **patience)
-
-
-@pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
-    """A cluster with one node."""
-    async with running_node() as place:
-        yield place
 
 
 async def until_renewed(client: Counting, times: int) -> None:

@@ -20,6 +20,7 @@ from coterie.http.connection import Connection
 from coterie.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Way
+from tests.polling import until
 
 HURRIED = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 PATIENT = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
@@ -59,13 +60,6 @@ async def far(way: Way) -> AsyncIterator[Client]:
     """A client behind the network."""
     async with Client(way.endpoint, policy=HURRIED) as client:
         yield client
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Return when the condition is true."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(

@@ -26,17 +26,10 @@ from coterie.client.refusals import (
 )
 from coterie.client.watching import Event
 from coterie.errors import LockLost
-from coterie.testing.served_node import ServedNode, running_node
+from coterie.testing.served_node import ServedNode
 from tests.client.voices import spoken
 
 pytestmark = pytest.mark.both_loops
-
-
-@pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
-    """A cluster with one node."""
-    async with running_node() as place:
-        yield place
 
 
 @pytest.fixture(params=["asyncio", "sync"])

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
@@ -24,18 +24,11 @@ from coterie.client.sync import SyncClient, SyncSession
 from coterie.client.sync.portal import Portal
 from coterie.errors import LockLost
 from coterie.testing import VirtualCluster
-from coterie.testing.served_node import ServedNode, running_node
+from coterie.testing.served_node import ServedNode
 
 T = TypeVar("T")
 
 REPOSITORY = Path(__file__).parents[2]
-
-
-@pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
-    """A cluster with one node."""
-    async with running_node() as place:
-        yield place
 
 
 async def in_thread(call: Callable[..., T], *args: object) -> T:

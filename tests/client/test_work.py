@@ -6,7 +6,7 @@ import asyncio
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal
 
@@ -22,14 +22,8 @@ from coterie.client.jobs import Job
 from coterie.client.refusals import BadRequest
 from coterie.client.tasks import Task
 from coterie.errors import LockLost, Timeout
-from coterie.testing.served_node import ServedNode, running_node
-
-
-@pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
-    """A cluster with one node."""
-    async with running_node() as place:
-        yield place
+from coterie.testing.served_node import ServedNode
+from tests.polling import until
 
 
 @pytest.fixture
@@ -37,12 +31,6 @@ async def client(place: ServedNode) -> AsyncIterator[Client]:
     """A client of this cluster."""
     async with Client(place.endpoint) as client:
         yield client
-
-
-async def until(what: Callable[[], Awaitable[bool]]) -> None:
-    """Return when the condition is true; the test's time limit is the deadline."""
-    while not await what():
-        await asyncio.sleep(0.01)
 
 
 def logged(caplog: pytest.LogCaptureFixture) -> list[BaseException]:
@@ -291,11 +279,7 @@ class TestWorker:
         await until(is_released)
         assert (await tube.show())["waiting"] == 0
         may_end.set()
-
-        async def is_done() -> bool:
-            return len(done) == 2
-
-        await until(is_done)
+        await until(lambda: len(done) == 2)
         worker.stop()
         await working
 
@@ -635,11 +619,7 @@ class TestRunner:
                 raise
 
         running = asyncio.create_task(runner.run())
-
-        async def both() -> bool:
-            return len(began) == 2
-
-        await until(both)
+        await until(lambda: len(began) == 2)
         second = client.runner("p", tick="10ms")
         taken: list[str] = []
 

@@ -25,7 +25,8 @@ from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools
 from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
+from tests.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

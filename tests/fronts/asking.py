@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -13,7 +13,7 @@ import aiohttp
 import yarl
 
 from coterie.fronts.front import Front, FrontServer
-from coterie.node.clock import monotonic
+from tests.polling import until
 
 HOST = "127.0.0.1"
 
@@ -88,11 +88,3 @@ async def asking(front: Front, node: Any) -> AsyncIterator[Asker]:
             yield asker
         finally:
             await asker.end()
-
-
-async def until(condition: Callable[[], object], *, within_s: float = 20.0) -> None:
-    """Wait until a condition is true, or fail."""
-    late_s = monotonic() + within_s
-    while not condition():
-        assert monotonic() < late_s, "the condition is still false"
-        await asyncio.sleep(0.001)

@@ -22,9 +22,10 @@ from coterie.fronts.beanstalkd.connection import SAFETY_MARGIN_MS
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
 from coterie.fronts.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import started, until
+from tests.fronts.asking import started
 from tests.fronts.beanstalkd_client import BeanstalkClient
 from tests.fronts.context import WALL_MS, context_of
+from tests.polling import until
 from tests.walks import scaled
 
 HOST = "127.0.0.1"

@@ -18,8 +18,9 @@ from coterie.fronts.gohttp import durations, gojson, messages, queries
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, Serve
 from coterie.fronts.gohttp.routers import HttpRouter, ServeMux
 from coterie.fronts.gohttp.server import GoServer
-from tests.fronts.asking import started, until
+from tests.fronts.asking import started
 from tests.node.scarce import scarce_descriptors
+from tests.polling import until
 from tests.walks import scaled
 
 HOST = "127.0.0.1"

@@ -30,9 +30,9 @@ from coterie.fronts.goyaad.rpc import (
 )
 from coterie.fronts.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import until
 from tests.fronts.context import WALL_MS, context_of
 from tests.fronts.goyaad_client import SECOND_NS, GoyaadClient, RpcError
+from tests.polling import until
 from tests.walks import scaled
 
 HOST = "127.0.0.1"

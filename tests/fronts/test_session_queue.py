@@ -39,9 +39,10 @@ from coterie.gateway import passes
 from coterie.node import config
 from coterie.node.clock import wall_ms
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import Asker, asking, until
+from tests.fronts.asking import Asker, asking
 from tests.fronts.context import context_of
 from tests.gateway.solo_node import SoloNode
+from tests.polling import until
 from tests.tools import go_programs
 from tests.walks import scaled
 

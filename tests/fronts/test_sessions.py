@@ -6,8 +6,8 @@ import asyncio
 
 from coterie.fronts.sessions import TTL_MS, SessionKeeper
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import until
 from tests.fronts.context import context_of
+from tests.polling import until
 
 
 async def test_an_abandoned_session_is_closed() -> None:

@@ -35,9 +35,10 @@ from coterie.fronts import sync
 from coterie.fronts.sync import SyncFront, parse_uuid
 from coterie.node import config
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import Asker, asking, until
+from tests.fronts.asking import Asker, asking
 from tests.fronts.context import context_of
 from tests.gateway.solo_node import SoloNode
+from tests.polling import until
 from tests.walks import scaled
 
 HOUR_MS = 3_600_000

@@ -19,8 +19,9 @@ from coterie.fronts.ticketd.status import uptime
 from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode
 from coterie.wire import snapshot
-from tests.fronts.asking import Asker, Got, asking, until
+from tests.fronts.asking import Asker, Got, asking
 from tests.fronts.context import context_of
+from tests.polling import until
 from tests.walks import scaled
 
 SWEEP_MS = 500

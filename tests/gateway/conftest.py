@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from coterie.node.clock import monotonic
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.solo_node import SoloNode
+from tests.polling import until
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,13 +122,6 @@ class Api:
             task.cancel()
         await asyncio.gather(*self._started, return_exceptions=True)
         await self.session.close()
-
-
-async def until(condition: Callable[[], Awaitable[bool]], within_s: float = 10.0) -> None:
-    """Wait until a condition is true."""
-    async with asyncio.timeout(within_s):
-        while not await condition():
-            await asyncio.sleep(0)
 
 
 def _json(body: Any) -> bytes:

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from coterie.machine.machine import Machine
 from coterie.replication.backups import BackupReader
 from coterie.wire import snapshot
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
+from tests.polling import until
 
 MANY_JOBS = 250
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.gateway.conftest import Api, until
+from tests.gateway.conftest import Api
+from tests.polling import until
 
 GATE = "/v1/barriers/gate"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import aiohttp
@@ -17,18 +16,12 @@ from coterie.gateway.example_requests import EXAMPLES
 from coterie.http.limits import BUFFERS
 from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
+from tests.polling import until
 from tests.test_websocket import masked
 
 ACQUIRE = "POST /v1/locks/l/acquire"
 both_encodings = pytest.mark.parametrize("protocol", [JSON, CBOR])
-
-
-async def until_true(condition: Callable[[], object]) -> None:
-    async def is_true() -> bool:
-        return bool(condition())
-
-    await until(is_true, within_s=60)
 
 
 def server_side(api: Api) -> list[connection.Channel]:
@@ -251,10 +244,10 @@ async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await flood.send(*items)
-        await until_true(lambda: api.node.taken and not api.gateway._handler._busy)
+        await until(lambda: api.node.taken and not api.gateway._handler._busy)
         assert len(api.node.taken) == 3
         await other.send([1, "POST /v1/sessions/s/keepalive"])
-        await until_true(lambda: len(api.node.taken) == 4)
+        await until(lambda: len(api.node.taken) == 4)
     api.node._seal()
     assert (await flood.next(20))[0] in {200, 499}
 
@@ -298,6 +291,6 @@ async def test_responses_wait_for_a_client_that_does_not_read(
     channel = await ChannelClient.open(api)
     await channel.send(*([id, "GET /v1/jobs/1"] for id in range(1, 501)))
     [served] = server_side(api)
-    await until_true(lambda: served.connection.is_writing_held and not api.gateway.in_progress)
+    await until(lambda: served.connection.is_writing_held and not api.gateway.in_progress)
     assert served.connection._stream.get_write_buffer_size() < 300_000
     assert {(await channel.next(id))[0] for id in range(1, 501)} == {200}

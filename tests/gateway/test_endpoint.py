@@ -12,7 +12,8 @@ from multidict import CIMultiDict
 from coterie import errors
 from coterie.api.locks import AcquireLock
 from coterie.wire import cbor
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
+from tests.polling import until
 
 
 async def test_an_unknown_path_is_404(api: Api) -> None:
@@ -199,22 +200,14 @@ async def test_requests_above_a_limit_are_refused(make_api: MakeApi) -> None:
     assert (await api.acquire("orders", session, wait="1s")).status == 503
     for call in calls:
         call.cancel()
-
-    async def is_empty() -> bool:
-        return len(api.node.abandoned) == 4
-
-    await until(is_empty)
+    await until(lambda: len(api.node.abandoned) == 4)
     api.node.is_silent = False
     assert (await api.acquire("orders", session)).status == 200
 
 
 async def until_taken(api: Api, count: int) -> None:
     """Wait until the node has received this number of commands."""
-
-    async def is_taken() -> bool:
-        return len(api.node.taken) == count
-
-    await until(is_taken)
+    await until(lambda: len(api.node.taken) == count)
 
 
 async def test_responses_are_not_cached(api: Api) -> None:

@@ -23,8 +23,9 @@ from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.http import connection
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.test_server import OPEN, Wire, until_inside
+from tests.polling import until
 from tests.walks import scaled
 
 T = TypeVar("T")
@@ -940,8 +941,4 @@ async def test_many_clients_with_pipelined_requests(api: Api) -> None:
         assert b'"l%d-last"' % number in (await wire.answer())[1]
         await wire.close()
     await until_inside(api, 0)
-
-    async def is_empty() -> bool:
-        return api.gateway.connections <= 1
-
-    await until(is_empty)
+    await until(lambda: api.gateway.connections <= 1)

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.conftest import Api, until
+from tests.gateway.conftest import Api
+from tests.polling import until
 
 
 async def test_explain_a_wait(any_api: Api) -> None:

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.conftest import Api, ApiResponse, until
+from tests.gateway.conftest import Api, ApiResponse
+from tests.polling import until
 
 MADE = {
     "fifo": "q",

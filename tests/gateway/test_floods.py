@@ -15,7 +15,8 @@ from coterie.fronts.gohttp.messages import GoRequest, GoResponse
 from coterie.fronts.gohttp.server import GoServer
 from coterie.fronts.tcp import ClientReader, TcpServer
 from coterie.http.limits import BUFFERS
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
+from tests.polling import until
 
 pytestmark = pytest.mark.both_loops
 
@@ -84,11 +85,7 @@ async def test_incomplete_requests_have_a_common_limit(
     server = GoServer("test", _empty) if kind == "http" else TcpServer("test", _parse)
     async with _running(server) as address, contextlib.AsyncExitStack() as stack:
         readers = [await stack.enter_async_context(_dialled(address)) for _ in range(20)]
-
-        async def is_within_limit() -> bool:
-            return server.connections <= 5 and BUFFERS.bytes > 3 * LARGE
-
-        await until(is_within_limit)
+        await until(lambda: server.connections <= 5 and BUFFERS.bytes > 3 * LARGE)
         assert await readers[0].read() == b"" if kind == "http" else True
         assert await _is_open(readers[-1])
     assert BUFFERS.bytes == 0
@@ -130,11 +127,7 @@ async def test_health_checks_are_answered_when_all_connections_are_in_use(
     api.node.is_silent = True
     for _ in range(3):
         api.start(api.post("/v1/sessions", {"ttl": "1s"}))
-
-    async def are_busy() -> bool:
-        return bool(api.gateway.in_progress == 3)
-
-    await until(are_busy)
+    await until(lambda: api.gateway.in_progress == 3)
     for _ in range(30):
         assert (await api.get("/livez")).status == 200
         assert (await api.get("/readyz")).status == 200

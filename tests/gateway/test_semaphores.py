@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.conftest import Api, ApiResponse, until
+from tests.gateway.conftest import Api, ApiResponse
+from tests.polling import until
 
 DOCK = "/v1/semaphores/dock"
 

@@ -9,9 +9,10 @@ from collections.abc import Callable
 import pytest
 
 from coterie.gateway import exchange
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
 from tests.node.scarce import scarce_descriptors
+from tests.polling import until
 
 pytestmark = pytest.mark.both_loops
 
@@ -297,20 +298,12 @@ async def test_a_stopped_server_has_closed_all_connections(api: Api) -> None:
 
 async def until_connections(api: Api, count: int) -> None:
     """Wait until this number of connections is open."""
-
-    async def is_so() -> bool:
-        return api.gateway.connections == count
-
-    await until(is_so)
+    await until(lambda: api.gateway.connections == count)
 
 
 async def until_inside(api: Api, count: int) -> None:
     """Wait until this number of requests is in progress."""
-
-    async def is_so() -> bool:
-        return api.gateway.in_progress == count
-
-    await until(is_so)
+    await until(lambda: api.gateway.in_progress == count)
 
 
 @pytest.mark.parametrize(

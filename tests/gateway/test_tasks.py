@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.conftest import Api, ApiResponse, until
+from tests.gateway.conftest import Api, ApiResponse
+from tests.polling import until
 
 EVERY = {"every": "5m"}
 
@@ -252,11 +253,7 @@ class TestWork:
         session = await api.open()
         await put(api)
         waiting = api.start(work(api, session, wait="5s"))
-
-        async def is_waiting() -> bool:
-            return api.node.parked == 1
-
-        await until(is_waiting)
+        await until(lambda: api.node.parked == 1)
         await api.advance(5_000)
         got = await waiting
         assert (got.status, got.body["tasks"], got.body["share"]) == (200, [], 0)

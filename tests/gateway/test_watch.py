@@ -11,8 +11,9 @@ import pytest
 from coterie.api import limits
 from coterie.gateway import exchange
 from coterie.http.connection import Connection
-from tests.gateway.conftest import Api, MakeApi, until
+from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.streams import Stream
+from tests.polling import until
 
 
 async def test_a_stream_has_a_start_position_and_events(any_api: Api) -> None:
@@ -160,11 +161,7 @@ async def test_the_number_of_watchers_is_limited(make_api: MakeApi) -> None:
         assert "coterie_http_watchers_refused_total 1.0" in page
 
     hub = api.gateway._context.hub
-
-    async def is_empty() -> bool:
-        return len(hub) == 0
-
-    await until(is_empty)
+    await until(lambda: len(hub) == 0)
     async with Stream(api) as stream:
         assert (await stream.next()).what == "open"
 
@@ -198,7 +195,7 @@ async def test_slow_watchers_are_disconnected(make_api: MakeApi) -> None:
             await api.delete(f"/v1/sessions/{ann}")
             return bool(hub.cut == 1)
 
-        await until(is_cut, within_s=60.0)
+        await until(is_cut)
         assert len(hub) == 0
 
 

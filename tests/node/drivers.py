@@ -6,11 +6,10 @@ test measures time: each waits for a condition, with a long time limit.
 
 from __future__ import annotations
 
-import asyncio
 import random
 import secrets
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from coterie.api.base import Command, Outcome
@@ -22,18 +21,11 @@ from coterie.replication.disk import Disk
 from coterie.replication.engine import EngineSettings
 from coterie.replication.identity import Identity
 from coterie.replication.snapshots import InlineDumper
+from tests.polling import until
 from tests.simulation.disk import SimDisk
 
 SECRET = b"correct horse battery staple"
-DEADLINE_S = 30.0
 SETTINGS = EngineSettings(snapshot_entries=50, snapshot_chunk_bytes=1000)
-
-
-async def until(fact: Callable[[], object]) -> None:
-    """Run the event loop until the condition holds."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not fact():
-            await asyncio.sleep(0.002)
 
 
 class Trio:

@@ -277,8 +277,11 @@ class Nodes(Network):
         return [one.session for one in self.nodes[name].machine.locks.view(lock, 0).waiters]
 
 
+Make = Callable[..., Nodes]
+
+
 @contextlib.contextmanager
-def nodes_by_hand() -> Iterator[Callable[..., Nodes]]:
+def nodes_by_hand() -> Iterator[Make]:
     """Return a function that creates groups of started nodes; the newest group controls the
     library's clock.
     """

@@ -24,7 +24,8 @@ from coterie.replication.identity import Identity
 from coterie.replication.snapshots import InlineDumper
 from coterie.replication.transport import BUFFER_BYTES_MAX
 from coterie.wire.commands import COMMAND_BYTES_MAX
-from tests.node.drivers import SECRET, Trio, trio, until
+from tests.node.drivers import SECRET, Trio, trio
+from tests.polling import until
 from tests.simulation.disk import SimDisk
 
 

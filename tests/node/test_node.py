@@ -7,7 +7,6 @@ fail.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -37,20 +36,11 @@ from coterie.wire.frames import (
     Status,
     TransferResponse,
 )
-from tests.node.nodes import Ask, Nodes, nodes_by_hand
+from tests.node.nodes import Ask, Make, Nodes
 from tests.replication.group import Packet, carries
 
 SMALL = EngineSettings(snapshot_entries=20, snapshot_chunk_bytes=300, snapshot_window_bytes=900)
 """Frequent compaction and small chunks."""
-
-Make = Callable[..., Nodes]
-
-
-@pytest.fixture
-def make() -> Iterator[Make]:
-    """Create three nodes whose steps control their clock."""
-    with nodes_by_hand() as maker:
-        yield maker
 
 
 def sessions_of(nodes: Nodes, name: str) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -24,16 +23,7 @@ from coterie.api.tasks import (
 )
 from coterie.node import schedules
 from coterie.node.pending import RequestFailed
-from tests.node.nodes import WALL_MS, Nodes, nodes_by_hand
-
-Make = Callable[..., Nodes]
-
-
-@pytest.fixture
-def make() -> Iterator[Make]:
-    """Create three nodes whose steps control their clock."""
-    with nodes_by_hand() as maker:
-        yield maker
+from tests.node.nodes import WALL_MS, Make, Nodes
 
 
 def every(every_ms: int, overlap: int = SKIP, catchup_ms: int = 60_000) -> Schedule:

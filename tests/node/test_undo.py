@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-
-import pytest
-
 from coterie.api.base import Queued, Withdrawn
 from coterie.api.batch import Batched
 from coterie.api.fifos import AwaitTurn, CreateFifo, FinishTurn, JoinFifo, ReturnTurn, TurnAccepted
 from coterie.machine.undo import undo
 from coterie.replication.engine import EngineSettings
-from tests.node.nodes import Ask, Nodes, nodes_by_hand
+from tests.node.nodes import Ask, Make, Nodes
 
 SMALL = EngineSettings(snapshot_entries=20, snapshot_chunk_bytes=300, snapshot_window_bytes=900)
 HOUR_MS = 3_600_000
-
-Make = Callable[..., Nodes]
-
-
-@pytest.fixture
-def make() -> Iterator[Make]:
-    """Create three nodes whose steps control their clock."""
-    with nodes_by_hand() as maker:
-        yield maker
 
 
 def with_fifo(make: Make, **how: object) -> Nodes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -18,9 +18,8 @@ from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
 from coterie.wire.frames import Status
 from tests.next_version import next_version
-from tests.node.nodes import Ask, Nodes, nodes_by_hand
+from tests.node.nodes import Ask, Make, Nodes, nodes_by_hand
 
-Make = Callable[..., Nodes]
 NEW = ReleaseSemaphore("1-s", "pool", 7, 2)
 """A command with a field of level 2."""
 

@@ -595,16 +595,5 @@ def library_clock() -> Iterator[list[Network]]:
         use_clock(before)
 
 
-@contextlib.contextmanager
-def hand_driven() -> Iterator[Callable[..., Group]]:
-    """Return a function that creates groups."""
-    with library_clock() as networks:
-
-        def make(size: int = 3, **how: Any) -> Group:
-            group = Group(size, started=False, **how)
-            networks.append(group)
-            for name in group.names:
-                group.start(name)
-            return group
-
-        yield make
+Make = Callable[..., Group]
+"""The type of the fixture `make`."""

@@ -4,27 +4,13 @@ from __future__ import annotations
 
 import os
 import pathlib
-import random
 import resource
 import subprocess
 import sys
-from collections.abc import Iterator
 
 import pytest
 
 from coterie.replication.disk import RESERVE_STEP_BYTES, Disk, DiskFailed, DiskLocked, OsDisk
-from tests.simulation.disk import SimDisk
-
-
-@pytest.fixture(params=["os", "sim"])
-def disk(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Disk]:
-    """Return each of the two implementations, empty."""
-    if request.param == "sim":
-        yield SimDisk(random.Random(0))
-        return
-    real = OsDisk(tmp_path / "data")
-    yield real
-    real.close()
 
 
 def test_what_is_appended_is_read_back(disk: Disk) -> None:

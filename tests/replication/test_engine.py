@@ -36,7 +36,7 @@ from coterie.wire.frames import (
     VoteRequest,
     VoteResponse,
 )
-from tests.replication.group import STEP_S, Group, Packet, carries, hand_driven, numbered
+from tests.replication.group import STEP_S, Group, Make, Packet, carries, numbered
 
 SMALL = EngineSettings(
     window=100, snapshot_entries=20, snapshot_chunk_bytes=100, snapshot_window_bytes=300
@@ -45,15 +45,6 @@ SMALL = EngineSettings(
 
 WIDE = EngineSettings(window=1000)
 """No compaction; a leader appends many entries without a response."""
-
-Make = Callable[..., Group]
-
-
-@pytest.fixture
-def make() -> Iterator[Make]:
-    """Create a group whose steps control its clock."""
-    with hand_driven() as maker:
-        yield maker
 
 
 def durable(group: Group, name: str) -> Journal:

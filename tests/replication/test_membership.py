@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -12,16 +12,7 @@ from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
 from coterie.wire.frames import Append, AppendResponse, TermNotice, VoteRequest, VoteResponse
 from coterie.wire.members import Member, Members, decode_members, encode_members
-from tests.replication.group import Group, carries, hand_driven, numbered
-
-Make = Callable[..., Group]
-
-
-@pytest.fixture
-def make() -> Iterator[Make]:
-    """Create groups whose time is controlled by the test."""
-    with hand_driven() as created:
-        yield created
+from tests.replication.group import Group, Make, carries, numbered
 
 
 def with_node(members: Members, name: str, **how: object) -> Members:

@@ -30,8 +30,9 @@ from coterie.replication.transport import Transport
 from coterie.wire import frames
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import Append, Forward, ForwardedRequest, RaftMessage, Snapshot
-from tests.node.drivers import SECRET, trio, until
-from tests.replication.group import Group, hand_driven, numbered
+from tests.node.drivers import SECRET, trio
+from tests.polling import until
+from tests.replication.group import Make, numbered
 
 SMALL = EngineSettings(
     window=100, snapshot_entries=20, snapshot_chunk_bytes=100, snapshot_window_bytes=300
@@ -61,13 +62,6 @@ def bomb(request: pytest.FixtureRequest, target: Path) -> bytes:
     return pickle.dumps(Bomb(target), protocol=request.param)
 
 
-@pytest.fixture
-def make() -> Iterator[Callable[..., Group]]:
-    """Create a group whose steps control its clock."""
-    with hand_driven() as maker:
-        yield maker
-
-
 def test_the_bomb_goes_off_when_it_is_unpickled(bomb: bytes, target: Path) -> None:
     """Otherwise, the other tests would prove nothing."""
     pysyncobj.pickle.loads(bomb)
@@ -88,9 +82,7 @@ def close_all_ways_into_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(pysyncobj.pickle, name, closed)
 
 
-def test_a_whole_life_goes_on_without_pickle(
-    make: Callable[..., Group], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_whole_life_goes_on_without_pickle(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Elections, commands, compaction, a snapshot transfer, restarts, and a leadership transfer."""
     close_all_ways_into_pickle(monkeypatch)
     group = make(settings=SMALL)
@@ -153,7 +145,7 @@ def hostile_messages(bomb: bytes) -> Iterator[bytes]:
 
 
 def test_a_bomb_in_any_message_of_a_peer_does_not_go_off(
-    make: Callable[..., Group], bomb: bytes, target: Path
+    make: Make, bomb: bytes, target: Path
 ) -> None:
     """The engine passes it to the application as bytes, or stops the process."""
     for frame in hostile_messages(bomb):
@@ -304,7 +296,7 @@ def open_everything(disk: Disk) -> None:
 
 
 def test_a_bomb_written_over_a_nodes_files_does_not_go_off(
-    make: Callable[..., Group], bomb: bytes, target: Path
+    make: Make, bomb: bytes, target: Path
 ) -> None:
     """The node refuses to start, or removes it as an incomplete write; it never loads it."""
     group = make(settings=SMALL)

@@ -41,17 +41,6 @@ OLD = [b"old state", b"in two chunks"]
 NEW = [b"new state", b"", b"x" * 300, b"end"]
 
 
-@pytest.fixture(params=["os", "sim"])
-def disk(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Disk]:
-    """Return each of the two disks, empty."""
-    if request.param == "sim":
-        yield SimDisk(random.Random(0))
-        return
-    real = OsDisk(tmp_path / "data")
-    yield real
-    real.close()
-
-
 def content(store: SnapshotStore) -> list[bytes]:
     """Return the chunks of the latest snapshot."""
     assert store.latest is not None

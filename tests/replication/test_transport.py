@@ -31,6 +31,7 @@ from coterie.replication.transport import (
     Transport,
     TransportTimeouts,
 )
+from tests.polling import until
 from tests.replication.introductions import SECRET, admission, members_of
 
 DEADLINE_S = 20.0
@@ -111,13 +112,6 @@ async def running(*nodes: Node) -> AsyncIterator[None]:
     finally:
         for node in nodes:
             await node.transport.close()
-
-
-async def until(fact: Callable[[], object]) -> None:
-    """Run the event loop until the condition holds."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not fact():
-            await asyncio.sleep(0.002)
 
 
 def bound() -> socket.socket:
