@@ -25,19 +25,45 @@ def parse_seeds(text: str) -> list[int]:
 
 
 @click.command(context_settings={"max_content_width": 100})
-@click.option("--seeds", default="0:100", show_default=True, help="7, 0:100, 3,5,10:20.")
-@click.option("--jobs", "workers", default=workers_default, type=int, help="Processes.")
-@click.option("--profile", type=click.Choice([*PROFILES]), help="Default: mixed.")
-@click.option("--workload", help="One, several with commas, or mixed; else drawn from the seed.")
-@click.option("--nodes", type=int, help="3 or 5; else drawn from the seed.")
-@click.option("--seconds", default=25.0, show_default=True, help="Virtual length of the storm.")
-@click.option("--trace", is_flag=True, help="Tell the story of each seed.")
-@click.option("--tail", default=400, show_default=True, help="Lines of the story; 0 for all.")
-@click.option("--ablate", type=click.Choice([*ABLATIONS]), help="Switch one guard off.")
-@click.option("--engine", default="guarded", type=click.Choice(["guarded", "stock"]))
-@click.option("--table", "wants_table", is_flag=True, help="Every guard off in turn: what breaks.")
-@click.option("--only", help="With --table: ablations whose names begin so, e.g. g1,g2,stock.")
-@click.option("--failures", default=10, show_default=True, help="Violations to print.")
+@click.option(
+    "--seeds",
+    default="0:100",
+    show_default=True,
+    help="Seeds and ranges, such as 7, 0:100 or 3,5,10:20.",
+)
+@click.option("--jobs", "workers", default=workers_default, type=int, help="Number of processes.")
+@click.option("--profile", type=click.Choice([*PROFILES]), help="Types of faults. Default: mixed.")
+@click.option(
+    "--workload", help="Names separated by commas, or mixed. Default: chosen by the seed."
+)
+@click.option("--nodes", type=int, help="3 or 5. Default: chosen by the seed.")
+@click.option("--seconds", default=25.0, show_default=True, help="Virtual seconds with faults.")
+@click.option("--trace", is_flag=True, help="Print the events of each seed.")
+@click.option(
+    "--tail",
+    default=400,
+    show_default=True,
+    help="With --trace: print only the last lines; 0 for all.",
+)
+@click.option("--ablate", type=click.Choice([*ABLATIONS]), help="Disable one guard of the engine.")
+@click.option(
+    "--engine",
+    default="guarded",
+    type=click.Choice(["guarded", "stock"]),
+    help="stock is PySyncObj without the guards.",
+)
+@click.option(
+    "--table",
+    "wants_table",
+    is_flag=True,
+    help="Disable each guard in turn, and list the violations.",
+)
+@click.option(
+    "--only", help="With --table: only ablations with these prefixes, such as g1,g2,stock."
+)
+@click.option(
+    "--failures", default=10, show_default=True, help="Maximum number of violations to print."
+)
 def main(
     seeds: str,
     workers: int,
@@ -78,9 +104,9 @@ def main(
     if trace:
         is_bad = False
         for job in jobs:
-            story = Trace(keep=True, tail_max=tail or None)
-            result = run_job(job, story)
-            click.echo(story.story())
+            events = Trace(keep=True, tail_max=tail or None)
+            result = run_job(job, events)
+            click.echo(events.text())
             click.echo(f"seed {job.seed}: {result.invariant or 'no violation'} {result.detail}")
             click.echo(f"trace hash {result.hash:08x}, {result.counts}")
             is_bad |= result.invariant is not None

@@ -182,11 +182,11 @@ def wrong_clock(world: World, rng: random.Random) -> Nemesis:
     for host in hosts:
         host.wall_ahead_ms = ahead_ms
     names = ", ".join(host.name for host in hosts)
-    world.say("clocks", f"{names}: wrong by {ahead_ms / 1000:+.0f} s")
+    world.say("clocks", f"{names}: off by {ahead_ms / 1000:+.0f} s")
     yield rng.randrange(100 * MS, 3 * SECOND)
     for host in hosts:
         host.wall_ahead_ms = 0
-    world.say("clocks", f"{names}: right again")
+    world.say("clocks", f"{names}: correct again")
 
 
 def stall(world: World, rng: random.Random) -> Nemesis:
@@ -219,7 +219,7 @@ def cut_install(world: World, rng: random.Random) -> Nemesis:
         return
     host = world.hosts[rng.choice([name for name in world.names if name != leader.name])]
     cuts = [(a, b) for a, b in _pairs(world) if host.name in (a, b)]
-    world.say("network", f"{host.name} is away until it needs a snapshot")
+    world.say("network", f"{host.name} is disconnected until it needs a snapshot")
     for a, b in cuts:
         world.network.cut(a, b)
 
@@ -241,7 +241,7 @@ def sick_disk(world: World, rng: random.Random) -> Nemesis:
         return
     kind = rng.choice(("full", "write_fails", "sync_fails"))
     setattr(host.disk, kind, True)
-    world.say(host.name, f"has a sick disk: {kind}")
+    world.say(host.name, f"has a failing disk: {kind}")
     yield rng.randrange(100 * MS, SECOND)
     setattr(host.disk, kind, False)
 
@@ -298,7 +298,7 @@ def transfer(world: World, rng: random.Random) -> Nemesis:
 
     if host.is_up:
         world.count("hand-overs asked")
-        world.say(host.name, f"is asked to hand leadership to {to}")
+        world.say(host.name, f"is asked to transfer leadership to {to}")
         host.post("transfer", to, on_reply)
     yield 0
 
@@ -310,7 +310,7 @@ def hand_over(world: World, rng: random.Random) -> Nemesis:
         return
     to = rng.choice([name for name in world.names if name != leader.name])
     world.count("hand-overs asked")
-    world.say(leader.name, f"is asked to hand leadership to {to}")
+    world.say(leader.name, f"is asked to transfer leadership to {to}")
 
     def on_reply(reply: RequestAnswered | RequestFailed) -> None:
         if isinstance(reply, RequestAnswered):
@@ -495,11 +495,11 @@ def away(world: World, rng: random.Random) -> Nemesis:
         return
     gone = rng.choice([name for name in world.names if name != leader.name])
     cuts = [(a, b) for a, b in _pairs(world) if gone in (a, b)]
-    world.say("network", f"{gone} is away")
+    world.say("network", f"{gone} is disconnected")
     for a, b in cuts:
         world.network.cut(a, b)
     yield rng.randrange(SECOND, 2_500 * MS)
-    world.say("network", f"{gone} is back")
+    world.say("network", f"{gone} is connected again")
     for a, b in cuts:
         world.network.mend(a, b)
 
@@ -596,7 +596,7 @@ def overtake(world: World, rng: random.Random) -> Nemesis:
     if candidate is None:
         return
     cuts = [(candidate.name, name) for name in world.names if name != candidate.name]
-    world.say("network", f"nobody hears {candidate.name}")
+    world.say("network", f"no node receives messages from {candidate.name}")
     for a, b in cuts:
         world.network.reset(a, b)
         world.network.cut(a, b)

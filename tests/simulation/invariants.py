@@ -257,7 +257,7 @@ class RaftInvariants:
         if (term, vote) != replica.hard_state:
             raise Violation(
                 "hard state",
-                f"{name} works with term {term} and vote {vote}, its journal has "
+                f"{name} uses term {term} and vote {vote}, but its journal has "
                 f"{replica.hard_state}",
             )
         if replica.is_transferring:
@@ -295,7 +295,7 @@ class RaftInvariants:
         if last < seen.commit:
             raise Violation(
                 "committed entries stay",
-                f"{name} cut its log to {last} below its own commit index {seen.commit}",
+                f"{name} truncated its log to {last}, below its own commit index {seen.commit}",
             )
         before = log[position] if position >= 0 else None
         for entry in reversed(fresh):
@@ -322,7 +322,7 @@ class RaftInvariants:
             self._on_append(index, term)
         elif known[0] != command:
             raise Violation(
-                "log matching", f"{name} has another command at index {index} of term {term}"
+                "log matching", f"{name} has a different command at index {index} of term {term}"
             )
         elif known[1] is None:
             self._registry[index, term] = (command, before)
@@ -338,8 +338,8 @@ class RaftInvariants:
         if index > 1 and (right.term != term or right.command != command):
             raise Violation(
                 "committed entries never change",
-                f"{name} holds term {term} as committed at index {index}, "
-                f"committed was term {right.term} (in term {right.commit_term})",
+                f"{name} has committed term {term} at index {index}, "
+                f"but term {right.term} was committed there in term {right.commit_term}",
             )
 
     def _advance(
@@ -351,7 +351,7 @@ class RaftInvariants:
             )
         if commit > seen.last:
             raise Violation(
-                "commit index", f"{name} committed {commit}, its log ends at {seen.last}"
+                "commit index", f"{name} committed {commit}, but its log ends at {seen.last}"
             )
         risen = False
         first = seen.first
@@ -360,7 +360,7 @@ class RaftInvariants:
                 if index > self.top:
                     raise Violation(
                         "committed entries never change",
-                        f"{name} has a snapshot up to {first}, committed is only {self.top}",
+                        f"{name} has a snapshot up to {first}, but the highest commit index is {self.top}",
                     )
                 continue
             command, _, term = log[index - first]
@@ -408,7 +408,9 @@ class RaftInvariants:
             return
         before = seen.durable
         if not self._count_durable(seen):
-            self._check_majority(f"after {name} fell from {before} to {seen.durable}")
+            self._check_majority(
+                f"after the durable index of {name} fell from {before} to {seen.durable}"
+            )
             raise Violation(
                 "durability",
                 f"{name} had committed entry {before} on disk and now has only {seen.durable}",
@@ -480,10 +482,11 @@ class RaftInvariants:
             )
         if applied > seen.commit:
             raise Violation(
-                "state machine safety", f"{name} applied {applied}, committed is {seen.commit}"
+                "state machine safety",
+                f"{name} applied {applied}, but its commit index is {seen.commit}",
             )
         seen.applied = applied
         if replica.digest != self._digest_at(applied):
             raise Violation(
-                "state machine safety", f"{name} has another state than the log says at {applied}"
+                "state machine safety", f"the state of {name} at {applied} does not match the log"
             )

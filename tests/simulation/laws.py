@@ -27,7 +27,7 @@ def a_leader_is_there(world: World) -> Watch:
         if world.leader() is not None:
             seen_us = world.now_us
         elif world.now_us - seen_us > LEADERLESS_US:
-            world.complain("a leader is there", f"nobody has led since {seen_us / 1e6:.3f} s")
+            world.complain("a leader is there", f"no leader since {seen_us / 1e6:.3f} s")
         yield 5 * MS
 
 
@@ -61,7 +61,7 @@ def followers_apply_at_once(world: World) -> Watch:
                 if host.replica is not None and host.replica.applied_index < index:
                     world.complain(
                         "followers apply at once",
-                        f"{host.name} has applied {host.replica.applied_index}, "
+                        f"{host.name} has applied {host.replica.applied_index}, but "
                         f"{index} was committed {APPLIED_US // MS} ms ago",
                     )
         yield 5 * MS

@@ -228,9 +228,9 @@ class GuardedBuilder:
             return None
         now_ms, due_ms = clock.now_ms(subject._round_at), machine.next_deadline_ms()
         if due_ms is not None and now_ms > due_ms + LATE_MS:
-            return f"what was due at {due_ms} ms, at {now_ms} ms"
+            return f"a deadline was due at {due_ms} ms, and the time is {now_ms} ms"
         if due_ms is not None and now_ms > machine.now_ms + TIME_EVERY_MS + LATE_MS:
-            return f"the time: the last entry is of {machine.now_ms} ms, it is {now_ms} ms"
+            return f"the last entry has the time {machine.now_ms} ms, and the time is {now_ms} ms"
         return None
 
     def full_state(self, subject: Subject) -> bytes:
@@ -296,7 +296,7 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     result.counts = world.counts
     result.virtual_us = world.now_us
     result.hash = trace.hash
-    result.story = trace.story()
+    result.story = trace.text()
     return result
 
 
@@ -318,7 +318,7 @@ def _run(world: World, found: Sequence[Workload]) -> None:
     for client in clients:
         client.stop()
     world.network.calm(CALM)
-    world.say("world", "the storm is over: everything is mended")
+    world.say("world", "all faults have ended")
     faults.heal(world)
     _settle(world)
 
@@ -358,7 +358,7 @@ def _settle(world: World) -> None:
         """Return which of the nodes' own commands have not taken effect, if any."""
         for host in hosts:
             if host.subject is not None and (seqs := world.builder.orphans(host.subject)):
-                return f"requests {seqs} of {host.name} wait in queues, and their clients are gone"
+                return f"requests {seqs} of {host.name} wait in queues, but their clients have disconnected"
         if asked := len(timeline.machine.tasks.slots):
             return f"{asked} schedules have no next slot"
         return None
@@ -406,7 +406,7 @@ def _settle(world: World) -> None:
         world.builder.crashed(host, host.subject, power=False)
         if world.builder.full_state(host.subject) != right:
             raise Violation(
-                "equal states", f"{host.name} ends with another state than the log says"
+                "equal states", f"the final state of {host.name} does not match the log"
             )
         _check_events(host.name, world.builder.history(host.subject), timeline.machine.history)
     world.say("world", f"all agree at {raft.top}")
@@ -417,19 +417,21 @@ def _check_load(machine: Machine, right: bytes) -> None:
     try:
         loaded = Machine.load(machine.dump())
     except ValueError as error:
-        raise Violation("snapshots lose nothing", f"a dump cannot be loaded: {error}") from error
+        raise Violation(
+            "snapshots lose nothing", f"a snapshot cannot be loaded: {error}"
+        ) from error
     # A second dump would lack the same objects as the first one.
     if loaded.counts() != machine.counts():
         raise Violation("snapshots lose nothing", f"{loaded.counts()}; expected {machine.counts()}")
     if b"".join(snapshot.encode(loaded.dump())) != right:
-        raise Violation("snapshots lose nothing", "a loaded machine dumps another state")
+        raise Violation("snapshots lose nothing", "the state differs after loading a snapshot")
 
 
 def _check_events(name: str, told: EventLog, right: EventLog) -> None:
     """Check that all nodes have the same events, from the first one that they keep."""
     first = max(told.first, right.first) - 1
     if list(told.after(first)) != list(right.after(first)):
-        raise Violation("equal events", f"{name} tells others than the log says, after {first}")
+        raise Violation("equal events", f"the events of {name} after {first} do not match the log")
 
 
 def _clock(world: World, host: Host) -> int:
@@ -444,7 +446,7 @@ def _check_expiry(world: World) -> None:
     world.run_until(world.now_us + SECOND)
     leader = world.leader()
     if leader is None or leader.subject is None:
-        raise Violation("works again after healing", "the leader is gone, without a fault")
+        raise Violation("works again after healing", "no leader, although there is no fault")
     now_ms = _clock(world, leader)
     if leader is first and not world.plan.stock and now_ms - before_ms < GAIN_MS:
         raise Violation(
@@ -453,4 +455,6 @@ def _check_expiry(world: World) -> None:
         )
     late = world.timeline.overdue(now_ms - LATE_SESSION_MS)
     if late:
-        raise Violation("sessions end in time", f"at {now_ms} ms these live still: {late}")
+        raise Violation(
+            "sessions end in time", f"sessions that should have expired by {now_ms} ms: {late}"
+        )

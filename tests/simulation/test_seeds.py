@@ -76,7 +76,9 @@ def test_a_flipped_bit_at_the_end_of_a_journal_excludes_a_node() -> None:
 
 
 def test_an_unknown_workload_is_refused() -> None:
-    with pytest.raises(KeyError, match=r"no workload 'locs'; there are .*locks.*, mixed"):
+    with pytest.raises(
+        KeyError, match=r"unknown workload 'locs'; expected one of .*locks.*, mixed"
+    ):
         workloads.find("locks,locs")
 
 

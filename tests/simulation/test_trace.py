@@ -23,14 +23,14 @@ def test_keeping_lines_does_not_change_the_hash() -> None:
         trace.say(1_500_000, "n1", "starts")
         trace.mark(1, b"x")
     assert silent.hash == told.hash
-    assert silent.story() == ""
-    assert told.story() == "  1.500000  n1       starts"
+    assert silent.text() == ""
+    assert told.text() == "  1.500000  n1       starts"
 
 
 def test_a_limited_trace_keeps_the_last_lines() -> None:
     trace = Trace(keep=True, tail_max=10)
     for number in range(100):
         trace.say(number, "n1", f"line {number}")
-    lines = trace.story().splitlines()
+    lines = trace.text().splitlines()
     assert len(lines) == 10
     assert lines[-1].endswith("line 99")

@@ -155,21 +155,22 @@ class Timeline:
             return  # It was abandoned before it was in the log, and a snapshot records this.
         if known is None:
             self._complain(
-                "acknowledged means committed", f"{request} was told {outcome}, no entry says so"
+                "acknowledged means committed",
+                f"{request} received {outcome}, but is in no committed entry",
             )
             return
         right, index = known
         if right != outcome:
             self._complain(
-                "acknowledged means committed", f"{request} was told {outcome}, right is {right}"
+                "acknowledged means committed", f"{request} received {outcome}; expected {right}"
             )
         if position < index:
             self._complain(
                 "acknowledged means committed",
-                f"{request} was told position {position}, the entry is {index}",
+                f"{request} received position {position}; expected {index}",
             )
         if isinstance(outcome, SessionClosed) and outcome.session in self._ending:
-            self._complain("no orphaned grants", f"{request} was told {outcome} too early")
+            self._complain("no orphaned grants", f"{request} received {outcome} too early")
         self.acknowledged = max(self.acknowledged, index)
         for book in self.books:
             book.acknowledged(request, outcome)
@@ -180,7 +181,8 @@ class Timeline:
         known = self._answers.get(request)
         if known is not None:
             self._complain(
-                "a refusal has no effect", f"{request} was told {error!r}, entry {known[1]} did it"
+                "a refusal has no effect",
+                f"{request} was refused with {error!r}, but entry {known[1]} executed it",
             )
 
     def trust(self, session: str, is_trusted: Callable[[], bool]) -> None:
@@ -192,7 +194,7 @@ class Timeline:
         if position < floor:
             self._complain(
                 "no stale reads",
-                f"{node} served position {position}, {floor} was acknowledged before",
+                f"{node} served position {position}, but {floor} was already acknowledged",
             )
         self.acknowledged = max(self.acknowledged, position)
 
@@ -214,7 +216,7 @@ class Timeline:
                 self._complain(
                     "sessions end in time",
                     f"{session} with TTL {lease.ttl_ms} ms is alive {lived_us / 1e3:.0f} ms after its "
-                    f"last accepted renewal, without the time that had no leader",
+                    f"last accepted renewal, not counting time without a leader",
                 )
 
     def finish(self) -> None:
@@ -253,7 +255,9 @@ class Timeline:
                     self._renew(index, session, now_ms, request_id)
             elif isinstance(outcome, SessionClosed):
                 if self._leases.pop(outcome.session, None) is None:
-                    self._complain("sessions", f"{outcome.session} closed at {index}, not open")
+                    self._complain(
+                        "sessions", f"{outcome.session} was closed at {index}, but was not open"
+                    )
                 closed.add(outcome.session)
         entry = Entry(
             index=index,
@@ -304,7 +308,7 @@ class Timeline:
             if request in self._refused:
                 self._complain(
                     "a refusal has no effect",
-                    f"{request} was told {self._refused[request]!r}, entry {index} does it",
+                    f"{request} was refused with {self._refused[request]!r}, but entry {index} executes it",
                 )
             if isinstance(outcome, Queued):
                 if request not in self._parked:
@@ -320,7 +324,8 @@ class Timeline:
             if known is not None:
                 if known[0] != outcome:
                     self._complain(
-                        "exactly once", f"{request} was {known[0]} at {known[1]}, now {outcome}"
+                        "exactly once",
+                        f"{request} had the outcome {known[0]} at {known[1]}, now {outcome}",
                     )
                 continue
             self._answers[request] = (outcome, index)
@@ -339,7 +344,9 @@ class Timeline:
                 if key is not None:
                     self._by_key[key] = outcome, index
             elif first != outcome:
-                self._complain("exactly once", f"key {key} was {first}, now {outcome} at {index}")
+                self._complain(
+                    "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
+                )
         return fresh, queued, left, working
 
     def _began_to_wait(self, request: RequestId) -> bool:
@@ -357,7 +364,7 @@ class Timeline:
             if is_trusted is not None and is_trusted():
                 self._complain(
                     "a lease ends before its session",
-                    f"{session} with TTL {lease.ttl_ms} ms has ended, and its client relies on it",
+                    f"{session} with TTL {lease.ttl_ms} ms has ended, but its client still relies on it",
                 )
             lived_us = self._now_us() - lease.asked_us
             if lived_us < lease.ttl_ms * 1_000 / (1 + self._drift) - 2_000:
@@ -407,7 +414,7 @@ class Timeline:
         for token in sorted(tokens):
             if token <= self._token:
                 self._complain(
-                    "tokens rise", f"token {token} given at {index}, {self._token} was given before"
+                    "tokens rise", f"token {token} was issued at {index}, after token {self._token}"
                 )
             self._token = token
 
@@ -418,7 +425,7 @@ class Timeline:
             if not isinstance(self.machine.answer(request), Queued):
                 self._complain(
                     "no waiter is lost",
-                    f"{request} stood in a queue and is gone after {index} without an answer",
+                    f"{request} left its queue at {index} without an outcome",
                 )
 
     def _check_holdings(self, index: int) -> None:
@@ -431,7 +438,7 @@ class Timeline:
             if known[0] == revision and known[1] != held:
                 self._complain(
                     "changes are told",
-                    f"{session.id} held {known[1]} and holds {held} after {index}, revision {revision}",
+                    f"{session.id} held {known[1]} and holds {held} after {index}, with revision {revision}",
                 )
 
     def _check_ending(self, index: int) -> None:
@@ -453,6 +460,5 @@ class Timeline:
         if len(machine.sessions) != len(self._leases) + len(self._ending):
             self._complain(
                 "sessions",
-                f"{len(machine.sessions)} sessions after {index}, the book has "
-                f"{sorted(self._leases)}",
+                f"{len(machine.sessions)} sessions after {index}; expected {sorted(self._leases)}",
             )

@@ -40,7 +40,7 @@ class Trace:
         if self.tail_max is not None and len(self.lines) > 2 * self.tail_max:
             del self.lines[: -self.tail_max]
 
-    def story(self) -> str:
+    def text(self) -> str:
         """Return all kept lines in order."""
         lines = self.lines or []
         if self.tail_max is not None:

@@ -216,7 +216,7 @@ class Host:
         """Return monotonic time. Fail if a loop waits for it to change."""
         self._looks += 1
         if self._looks > SPIN_LOOKS_MAX:
-            raise Violation("no busy loop", f"{self.name} looks at its clock again and again")
+            raise Violation("no busy loop", f"{self.name} reads its clock in a busy loop")
         return self.clock.seconds(self.world.now_us + self._cost_us)
 
     def wall_ms(self) -> int:
@@ -298,7 +298,7 @@ class Host:
         try:
             self.subject, self.replica, self.origin_boot = world.builder.build(self)
         except (Stopped, DiskFailed) as death:
-            self._died(f"died while it started: {death}")
+            self._died(f"crashed during startup: {death}")
             return
         except LevelNotSupported as error:
             self._is_too_old(error)
@@ -346,8 +346,8 @@ class Host:
         if not self.is_flip_at_end:
             raise Violation(
                 "corruption is detected",
-                f"{self.name} starts without what it had promised, though the bit that was flipped "
-                f"({flipped}) is of no last write",
+                f"{self.name} started without acknowledged data, although the flipped bit "
+                f"({flipped}) is not in the last write",
             )
         world.count("flips taken for a torn tail")
         world.say(self.name, "a flipped bit at the end of the journal looked like a torn write")
@@ -372,7 +372,7 @@ class Host:
         self._current_disk, self.disk = self.disk, old
         old.on_sync = self._on_sync
         self.world.count("set back")
-        self.world.say(self.name, "is set back")
+        self.world.say(self.name, "gets an old copy of its disk")
         self.start()
 
     def set_right(self) -> None:
@@ -408,7 +408,7 @@ class Host:
         try:
             return self.admission.admit(other.admission.hello()) is None
         except (Stopped, DiskFailed) as death:
-            self._died(f"dies at a handshake: {death}")
+            self._died(f"crashes during a handshake: {death}")
             return False
 
     def kill(self, *, power: bool) -> None:
@@ -423,7 +423,7 @@ class Host:
         world = self.world
         power = not world.plan.kill_only and self.rng.random() < 0.6
         self._end(power=power)
-        world.say(self.name, f"{story}{', and the power goes' if power else ''}")
+        world.say(self.name, f"{story}{', with a power loss' if power else ''}")
         world.at(world.now_us + self.rng.randrange(20 * MS, 2 * SECOND), self.start, lane=self.lane)
 
     def _end(self, *, power: bool) -> None:
@@ -691,7 +691,7 @@ class Host:
         """Check that due tasks are done in the next round. A new leader may need this round."""
         before, self._overdue = self._overdue, self.world.builder.overdue(subject)
         if before is not None and self._overdue is not None:
-            raise Violation("deadlines are processed", f"{self.name} has not done {self._overdue}")
+            raise Violation("deadlines are processed", f"{self.name} is late: {self._overdue}")
 
     def _watch_spin(self) -> None:
         now_us = self.world.now_us

@@ -71,10 +71,14 @@ def find(text: str) -> list[Workload]:
     wanted = known if text == MIXED else text.split(",")
     for name in wanted:
         if name not in known:
-            raise KeyError(f"no workload {name!r}; there are {', '.join([*known, MIXED])}")
+            raise KeyError(
+                f"unknown workload {name!r}; expected one of {', '.join([*known, MIXED])}"
+            )
     found = [importlib.import_module(f"{__name__}.{name}").WORKLOAD for name in wanted]
     for name, workload in zip(wanted, found, strict=True):
-        assert workload.name == name, f"{name}.py says that it is {workload.name}"
+        assert workload.name == name, (
+            f"{name}.py defines the workload {workload.name}; expected {name}"
+        )
     return found
 
 

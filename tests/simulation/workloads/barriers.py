@@ -39,15 +39,18 @@ class BarrierBook(Book):
                 if len(inside) > BARRIERS[event.name]:
                     self.complain("barriers", f"{where}: {inside} are inside")
             elif inside.pop(event.session, None) != event.token:
-                self.complain("barriers", f"{where}, which was not inside")
+                self.complain("barriers", f"{where}: the session was not inside")
         began = [e.name for e in entry.events if e.kind == "barrier" and e.what == "granted"]
         for name in set(began):
             self.count("rounds")
             if began.count(name) % BARRIERS[name]:
-                self.complain("barriers", f"{name} began with {began.count(name)} at {entry.index}")
+                self.complain(
+                    "barriers",
+                    f"{name} began a round with {began.count(name)} members at {entry.index}",
+                )
         for name, inside in self._inside.items():
             for session in inside.keys() & entry.gone:
-                self.complain("no orphaned grants", f"{session} is inside {name}")
+                self.complain("no orphaned grants", f"{session} has ended, but is inside {name}")
         for f in entry.fresh:
             if isinstance(f.outcome, BarrierLeft) and f.outcome.remaining == 0:
                 self.count("rounds left")
@@ -60,9 +63,11 @@ class BarrierBook(Book):
             members = [] if view is None else view.members
             found = {member.session: member.token for member in members if not member.has_left}
             if found != inside:
-                self.complain("barriers", f"{name}: machine {found}, book {inside}")
+                self.complain("barriers", f"{name}: found {found}; expected {inside}")
             if view is not None and not found and (members or len(view.waiters) >= view.size):
-                self.complain("barriers", f"{name}: nobody is inside, and the next round waits")
+                self.complain(
+                    "barriers", f"{name}: no session is inside, but the next round has not begun"
+                )
 
 
 def turn(client: Client, session: Session) -> Part:

@@ -76,7 +76,7 @@ class Entry:
         """Note a new token. Their order is checked after all books have processed the entry."""
         known = self.tokens.setdefault(token, what)
         if known != what:
-            self.complain("tokens rise", f"{what} and {known} at {self.index}")
+            self.complain("tokens rise", f"{what} and {known} have the same token at {self.index}")
 
 
 class Book:

@@ -39,7 +39,7 @@ class BatchBook(Book):
         if isinstance(outcome, BatchRefused | BatchUnfit):
             self.count("refused")
             if not batch.atomic:
-                self.complain("batches", f"{where}, though not all or nothing")
+                self.complain("batches", f"{where}, but the batch is not atomic")
             return
         if not isinstance(outcome, Batched) or len(outcome.outcomes) != len(batch.commands):
             self.complain("batches", where)
@@ -57,28 +57,28 @@ class BatchBook(Book):
             if held == (outcome.session, outcome.token):
                 return
             if held is not None:
-                self.complain("mutual exclusion", f"{where} while {held} has it")
+                self.complain("mutual exclusion", f"{where} while {held} holds the lock")
             entry.gave(outcome.token, outcome)
             if outcome.session not in entry.gone:
                 self._holder[outcome.name] = (outcome.session, outcome.token)
         elif isinstance(outcome, LockReleased) and isinstance(command, ReleaseLock):
             held = self._holder.pop(outcome.name, None)
             if held != (command.session, command.token) and command.session not in entry.gone:
-                self.complain("batches", f"{where}, but {held} had it")
+                self.complain("batches", f"{where}, but {held} held the lock")
         elif isinstance(outcome, LockHeld):
             is_free = outcome.name not in self._holder
             # The previous holder may have ended later in this entry.
             if is_free and not entry.gone:
-                self.complain("batches", f"{where}, but nobody has it")
+                self.complain("batches", f"{where}, but the lock has no holder")
 
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the book, and check the pairs."""
         for name in (*OTHERS, *(name for pair in PAIRS for name in pair)):
             view = machine.locks.view(name, machine.now_ms)
-            said = [(one.session, one.token) for one in view.holders]
-            book = [self._holder[name]] if name in self._holder else []
-            if said != book:
-                self.complain("batches", f"{name}: machine {said}, book {book}")
+            found = [(one.session, one.token) for one in view.holders]
+            expected = [self._holder[name]] if name in self._holder else []
+            if found != expected:
+                self.complain("batches", f"{name}: found {found}; expected {expected}")
         for left, right in PAIRS:
             holders = [
                 [one.session for one in machine.locks.view(name, machine.now_ms).holders]

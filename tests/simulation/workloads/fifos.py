@@ -72,7 +72,9 @@ class FifoBook(Book):
             outcome = fresh.outcome
             if isinstance(outcome, TurnAccepted):
                 if self._turns.get(outcome.token) != (outcome.fifo, outcome.ticket):
-                    self.complain("turns", f"{outcome} at {entry.index}: no such turn was given")
+                    self.complain(
+                        "turns", f"{outcome} at {entry.index}: this turn was never granted"
+                    )
                 self.count("told")
         for name, line in self._lines.items():
             self._judge(entry, name, line)
@@ -82,14 +84,14 @@ class FifoBook(Book):
         if isinstance(outcome, TurnAccepted):
             self._told.add(outcome.token)
             if outcome.token in self._taken_back:
-                self.complain("a received turn is kept", f"{outcome} was taken back")
+                self.complain("a received turn is kept", f"{outcome} was revoked")
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other queues."""
         known = sorted(name for name in self._lines)
         held = [info.fifo for info in listed(machine.fifos, machine.now_ms)]
         if known != held:
-            self.complain("turns", f"fifos: machine {held}, book {known}")
+            self.complain("turns", f"fifos: found {held}; expected {known}")
 
     def _follow(self, entry: Entry, event: Event, done: set[tuple[str, str]]) -> None:
         name, what = event.name, event.what
@@ -99,7 +101,7 @@ class FifoBook(Book):
             return
         line = self._lines.get(name)
         if line is None:
-            self.complain("turns", f"{event} at {entry.index}: there is no such fifo")
+            self.complain("turns", f"{event} at {entry.index}: the queue does not exist")
             return
         if what in ("deleted", "unused"):
             if what == "unused" and line:
@@ -112,7 +114,7 @@ class FifoBook(Book):
             return
         turn = next((turn for turn in line if turn.ticket == ticket), None)
         if turn is None:
-            self.complain("turns", f"{event} at {entry.index}: there is no such ticket")
+            self.complain("turns", f"{event} at {entry.index}: the ticket does not exist")
             return
         if what in ("notified", "accepted", "unheard"):
             self._turn(entry, event, turn, is_first=turn is line[0])
@@ -130,7 +132,7 @@ class FifoBook(Book):
             return
         if event.what == "accepted":
             if turn.state == "accepted":
-                self.complain("turns", f"{event} at {entry.index}: it is accepted already")
+                self.complain("turns", f"{event} at {entry.index}: the turn was already accepted")
             entry.gave(event.token, (event.name, turn.ticket))
             self._turns[event.token] = (event.name, turn.ticket)
         turn.state, turn.since_ms, turn.token = event.what, entry.now_ms, event.token
@@ -154,10 +156,12 @@ class FifoBook(Book):
             if most_ms is None or entry.now_ms - first.since_ms >= most_ms:
                 self.complain("no queue stands still", f"{name} after {entry.index}: {first}")
         turns = entry.machine.fifos.turns(name, entry.now_ms, limit=1_000_000).values()
-        said = [(turn.ticket, turn.state) for turn in turns]
-        book = [(turn.ticket, turn.state) for turn in line]
-        if said != book:
-            self.complain("turns", f"{name} after {entry.index}: machine {said}, book {book}")
+        found = [(turn.ticket, turn.state) for turn in turns]
+        expected = [(turn.ticket, turn.state) for turn in line]
+        if found != expected:
+            self.complain(
+                "turns", f"{name} after {entry.index}: found {found}; expected {expected}"
+            )
 
 
 def live(client: Client) -> Story:

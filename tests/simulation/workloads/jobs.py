@@ -128,7 +128,7 @@ class JobBook(Book):
             self._reserved(entry, outcome.reservation, command.session, is_in_turn=False)
         elif isinstance(outcome, DuplicateKey):
             if outcome.job not in self._live:
-                self.complain("jobs", f"{outcome} at {entry.index}: there is no such job")
+                self.complain("jobs", f"{outcome} at {entry.index}: the job does not exist")
             self.count("duplicate")
         elif isinstance(outcome, Cancelled):
             self._cancelled(entry, outcome)
@@ -149,10 +149,13 @@ class JobBook(Book):
 
     def _put(self, entry: Entry, command: PutJob, outcome: JobPut) -> None:
         if outcome.job in self._live or outcome.job in self._gone:
-            self.complain("jobs", f"{outcome} at {entry.index}: the id was given before")
+            self.complain("jobs", f"{outcome} at {entry.index}: the id was already used")
         for number, job in self._live.items():
             if command.key is not None and (job.tube, job.key) == (command.tube, command.key):
-                self.complain("one job per key", f"{outcome} at {entry.index} beside job {number}")
+                self.complain(
+                    "one job per key",
+                    f"{outcome} at {entry.index} has the same key as job {number}",
+                )
         due_ms, date_ms = _times(entry, command)
         self._live[outcome.job] = Live(command.tube, command.key, command.ttr_ms, due_ms, date_ms)
         self.count("put")
@@ -167,9 +170,13 @@ class JobBook(Book):
             self.complain("exactly one end of a job", f"{where}: {self._gone.get(one.job)}")
             return
         if job.held is not None and job.held.session not in entry.gone:
-            self.complain("one worker at a time", f"{where} while {job.held} has it")
+            self.complain(
+                "one worker at a time", f"{where} while the job is reserved by {job.held}"
+            )
         if is_in_turn and job.due_ms > entry.now_ms:
-            self.complain("no job early", f"{where}: due at {job.due_ms}, it is {entry.now_ms}")
+            self.complain(
+                "no job early", f"{where}: due at {job.due_ms}, but the time is {entry.now_ms}"
+            )
         job.due_ms = 0
         job.held = Held(one.token, session, entry.now_ms + one.ttr_ms)
         self.count("reserved")
@@ -182,14 +189,16 @@ class JobBook(Book):
             if job is None:
                 self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
             elif job.held is not None and job.held.session not in entry.gone:
-                self.complain("no worker after a cancel", f"{where} while {job.held} has it")
+                self.complain(
+                    "no worker after a cancel", f"{where} while the job is reserved by {job.held}"
+                )
             self._end(outcome.job, "cancelled")
         elif outcome.state == "reserved":
             if job is None or (job.held or job.lost) is None:
-                self.complain("no worker after a cancel", f"{where}: nobody has it")
+                self.complain("no worker after a cancel", f"{where}: the job is not reserved")
             self.count("too late to cancel")
         elif job is not None:
-            self.complain("exactly one end of a job", f"{where}: it is there")
+            self.complain("exactly one end of a job", f"{where}: the job exists")
 
     def _done(
         self, entry: Entry, command: Command | None, outcome: JobDeleted | JobMoved | Touched
@@ -204,14 +213,16 @@ class JobBook(Book):
         tokens = [held.token for held in (job.held, job.lost) if held is not None]
         if command.token is None:
             if job.held is not None and job.held.session not in entry.gone:
-                self.complain("one worker at a time", f"{where} while {job.held} has it")
+                self.complain(
+                    "one worker at a time", f"{where} while the job is reserved by {job.held}"
+                )
         elif command.token not in tokens:
-            self.complain("a late token is stale", f"{where}: {tokens} would do")
+            self.complain("a late token is stale", f"{where}: the valid tokens are {tokens}")
         if isinstance(outcome, JobDeleted):
             self._end(outcome.job, "deleted")
         elif isinstance(outcome, Touched):
             if outcome.expires_in_ms < job.ttr_ms:
-                self.complain("a touch gives a whole TTR", f"{where}: {job.ttr_ms} ms")
+                self.complain("a touch gives a whole TTR", f"{where}: the TTR is {job.ttr_ms} ms")
             if job.held is not None:
                 job.held.until_ms = entry.now_ms + outcome.expires_in_ms
         else:
@@ -244,14 +255,21 @@ class JobBook(Book):
         """Check that all jobs that have not ended exist, with the right holder."""
         totals = machine.jobs.views.totals()
         if totals.jobs != len(self._live):
-            self.complain("jobs", f"after {index}: machine {totals.jobs}, book {len(self._live)}")
+            self.complain(
+                "jobs", f"after {index}: found {totals.jobs} jobs; expected {len(self._live)}"
+            )
         held = sum(job.held is not None for job in self._live.values())
         if totals.reserved != held:
-            self.complain("jobs", f"after {index}: machine {totals.reserved} reserved, book {held}")
+            self.complain(
+                "jobs", f"after {index}: found {totals.reserved} reserved jobs; expected {held}"
+            )
         for session, kept in self._kept.items():
             for name in kept:
                 if name not in machine.jobs.store.tubes:
-                    self.complain("a kept tube stays", f"after {index}: {name}, kept by {session}")
+                    self.complain(
+                        "a kept tube stays",
+                        f"after {index}: tube {name} is missing, although {session} keeps it",
+                    )
 
     def check(self, machine: Machine) -> None:
         """Compare each job."""
@@ -259,16 +277,16 @@ class JobBook(Book):
         for number, job in self._live.items():
             found = views.job(number, machine.now_ms)
             if found is None:
-                self.complain("no job lost", f"job {number} of {job} is gone")
+                self.complain("no job lost", f"job {number} of {job} is missing")
             elif found.tube != job.tube or found.token != (
                 None if job.held is None else job.held.token
             ):
-                self.complain("jobs", f"job {number}: machine {found}, book {job}")
+                self.complain("jobs", f"job {number}: found {found}; expected {job}")
             elif found.state == "delayed" and (
                 found.time_left_ms <= 0
                 or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
             ):
-                self.complain("no job late", f"job {number}: machine {found}, book {job}")
+                self.complain("no job late", f"job {number}: found {found}; expected {job}")
         for tube in listed(views, machine.now_ms):
             if tube.waiting and tube.ready and not tube.resumes_in_ms:
                 self.complain("no stuck waiter", f"{tube}")

@@ -57,7 +57,9 @@ class LockBook(Book):
         for grant in sorted(granted, key=lambda grant: grant.token):
             self._grant(entry, grant, before.get(grant.name, {}), passing)
         for name, token in passing:
-            self.complain("locks", f"{name} released at {entry.index} under {token}, held by none")
+            self.complain(
+                "locks", f"{name} released at {entry.index} with token {token}, which has no holder"
+            )
         self.count("granted", len(granted))
         self.count("released", len(released))
         self._compare(entry.index, entry.machine)
@@ -73,7 +75,9 @@ class LockBook(Book):
         held = before.get(grant.token)
         if held is not None:
             if (held.session, held.shared) != (grant.session, grant.shared):
-                self.complain("tokens rise", f"{grant} at {entry.index}: the token was {held}'s")
+                self.complain(
+                    "tokens rise", f"{grant} at {entry.index}: the token belonged to {held}"
+                )
             return
         entry.gave(grant.token, grant)
         if (grant.name, grant.token) in passing or grant.session in entry.gone:
@@ -92,10 +96,10 @@ class LockBook(Book):
         """Compare the state machine with the book."""
         for name, holders in self._holders.items():
             view = machine.locks.view(name, machine.now_ms)
-            said = {one.token: (one.session, one.mode == "shared") for one in view.holders}
-            book = {token: (grant.session, grant.shared) for token, grant in holders.items()}
-            if said != book:
-                self.complain("locks", f"{name} after {index}: machine {said}, book {book}")
+            found = {one.token: (one.session, one.mode == "shared") for one in view.holders}
+            expected = {token: (grant.session, grant.shared) for token, grant in holders.items()}
+            if found != expected:
+                self.complain("locks", f"{name} after {index}: found {found}; expected {expected}")
 
 
 def turn(client: Client, session: Session) -> Part:

@@ -56,7 +56,9 @@ class MultiLockBook(Book):
         for name, held in self._held.items():
             for session in held.values():
                 if session in entry.gone:
-                    self.complain("no orphaned grants", f"{name} is held at {entry.index}")
+                    self.complain(
+                        "no orphaned grants", f"{name} is held by an ended session at {entry.index}"
+                    )
         self.check(entry.machine)
 
     def _hear(
@@ -80,11 +82,11 @@ class MultiLockBook(Book):
             return
         self.count(event.what)
         if held.pop(token, None) != event.session:
-            self.complain("locks", f"{where}, which was not held so")
+            self.complain("locks", f"{where}, but there was no such grant")
         if event.what == "released" and (name, token) not in released:
-            self.complain("locks", f"{where}, which nobody asked for")
+            self.complain("locks", f"{where}, without a request")
         if event.what == "lost" and event.session not in entry.gone:
-            self.complain("locks", f"{where}, but the session lives")
+            self.complain("locks", f"{where}, but the session has not ended")
 
     def _all(
         self, entry: Entry, outcome: LocksGranted, command: AcquireLocks, granted: list[Event]
@@ -124,16 +126,16 @@ class MultiLockBook(Book):
                     and all(waiter.is_before(other) for other in places)
                 ):
                     self.complain(
-                        "no barging", f"{name} {token} at {entry.index}: {places} before {waiter}"
+                        "no barging", f"{name} {token} at {entry.index}: {places} overtook {waiter}"
                     )
 
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the book."""
         for name, held in self._held.items():
             view = machine.locks.view(name, machine.now_ms)
-            said = {one.token: one.session for one in view.holders}
-            if said != held:
-                self.complain("locks", f"{name}: machine {said}, book {held}")
+            found = {one.token: one.session for one in view.holders}
+            if found != held:
+                self.complain("locks", f"{name}: found {found}; expected {held}")
 
 
 def _waiter_of(command: Command | None) -> Waiter | None:

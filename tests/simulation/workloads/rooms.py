@@ -120,13 +120,15 @@ class RoomBook(Book):
         if isinstance(outcome, RoomJoined):
             self.count("places told")
             if (outcome.room_token, outcome.position) not in self._places:
-                self.complain("places", f"{outcome} was told to {request}, never given")
+                self.complain(
+                    "places", f"{outcome} was sent to {request}, but the place was never assigned"
+                )
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other rooms."""
         held = [info.room for info in listed(machine.rooms, machine.now_ms)]
         if held != sorted(self._rooms):
-            self.complain("places", f"rooms: machine {held}, book {sorted(self._rooms)}")
+            self.complain("places", f"rooms: found {held}; expected {sorted(self._rooms)}")
 
     def _asked(
         self, entry: Entry, request: RequestId, outcome: Outcome, moves: Counter[str]
@@ -139,7 +141,7 @@ class RoomBook(Book):
             )
             room = self._rooms.get(outcome.room)
             if (room is None) != outcome.created:
-                self.complain("places", f"{outcome} at {entry.index}, the book has {room}")
+                self.complain("places", f"{outcome} at {entry.index}; expected {room}")
             if room is None:
                 entry.gave(outcome.room_token, outcome)
                 size = outcome.window_size
@@ -170,10 +172,12 @@ class RoomBook(Book):
 
     def _compare(self, entry: Entry, name: str, room: Room) -> None:
         info = entry.machine.rooms.view(name, entry.now_ms)
-        said = info and (info.room_token, info.joined, info.window_end, info.expired)
-        book = (room.token, room.given, room.end, min(room.given, room.expired))
-        if said != book:
-            self.complain("places", f"{name} after {entry.index}: machine {said}, book {book}")
+        found = info and (info.room_token, info.joined, info.window_end, info.expired)
+        expected = (room.token, room.given, room.end, min(room.given, room.expired))
+        if found != expected:
+            self.complain(
+                "places", f"{name} after {entry.index}: found {found}; expected {expected}"
+            )
 
 
 def live(client: Client) -> Story:

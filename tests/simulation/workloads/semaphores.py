@@ -58,11 +58,16 @@ class SemaphoreBook(Book):
         for name, limit in limits.items():
             self.count("limits set")
             if self._limits.get(name) not in {limit, None}:
-                self.complain("semaphores", f"{name} has not the limit {limit} at {entry.index}")
+                self.complain(
+                    "semaphores", f"{name} does not have the limit {limit} at {entry.index}"
+                )
         for name, held in self._held.items():
             for token, (session, _) in held.items():
                 if session in entry.gone:
-                    self.complain("no orphaned grants", f"{name} under {token} is held")
+                    self.complain(
+                        "no orphaned grants",
+                        f"{name} is held with token {token} by an ended session",
+                    )
         self.check(entry.machine)
 
     def _hear(
@@ -86,18 +91,20 @@ class SemaphoreBook(Book):
             held[token] = (event.session, more["units"])
             units = sum(units for _, units in held.values())
             if units > self._limits.get(name, 0):
-                self.complain("capacity", f"{where}: {units} of {self._limits.get(name)}")
+                self.complain(
+                    "capacity", f"{where}: {units} units exceed the limit {self._limits.get(name)}"
+                )
             told = granted.get(token)
             if told is None or (told.session, told.units) != held[token]:
                 self.complain("grants are told", f"{where}: {told}")
         else:
             self.count(event.what)
             if held.pop(token, None) != (event.session, more["units"]):
-                self.complain("semaphores", f"{where}, which was not held so")
+                self.complain("semaphores", f"{where}, but there was no such grant")
             if event.what == "released" and released.get(token) != more["units"]:
-                self.complain("semaphores", f"{where}, which nobody asked for")
+                self.complain("semaphores", f"{where}, without a request")
             if event.what == "lost" and event.session not in entry.gone:
-                self.complain("semaphores", f"{where}, but the session lives")
+                self.complain("semaphores", f"{where}, but the session has not ended")
 
     def _queue(self, entry: Entry) -> None:
         """Check that no units are granted to a request that arrived later than a waiting one."""
@@ -107,7 +114,9 @@ class SemaphoreBook(Book):
                 served = self._waiters.served(f, entry)
                 for waiter in standing:
                     if waiter.names == served.names and waiter.is_before(served):
-                        self.complain("no barging", f"{f.outcome} at {entry.index} before {waiter}")
+                        self.complain(
+                            "no barging", f"{f.outcome} at {entry.index} overtook {waiter}"
+                        )
 
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the book."""
@@ -115,11 +124,11 @@ class SemaphoreBook(Book):
             view = machine.semaphores.view(name, machine.now_ms)
             limit = None if view is None else view.limit
             holders = () if view is None else view.holders
-            said = {one.token: (one.session, one.units) for one in holders}
-            if said != self._held.get(name, {}) or limit != self._limits.get(name):
+            found = {one.token: (one.session, one.units) for one in holders}
+            if found != self._held.get(name, {}) or limit != self._limits.get(name):
                 self.complain(
                     "semaphores",
-                    f"{name}: machine {limit} {said}, book {self._limits} {self._held}",
+                    f"{name}: found {limit} {found}; expected {self._limits} {self._held}",
                 )
 
 

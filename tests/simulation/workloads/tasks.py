@@ -119,10 +119,10 @@ class TaskBook(Book):
             for worker in info.sessions:
                 only = page.workers[worker.session]
                 if worker.waiting and free and (only is None or free.intersection(only)):
-                    self.complain("no stuck waiter", f"{name} has {free} free, and waiters")
+                    self.complain("no stuck waiter", f"{name} has waiters although {free} are free")
             for task in tasks:
                 if task.schedule and not task.schedule.paused and task.next_slot_ms is None:
-                    self.complain("schedules go on", f"{task} at {wall_ms}")
+                    self.complain("schedules go on", f"{task} has no next slot at {wall_ms}")
 
     # The holders.
 
@@ -172,7 +172,7 @@ class TaskBook(Book):
         elif isinstance(outcome, PoolRemoved):
             page = self._pools.get(outcome.pool, PoolPage())
             if outcome.tasks != len(page.tasks):
-                self.complain("tasks", f"{outcome} at {entry.index}, the book has {page.tasks}")
+                self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
             self._drop(outcome.pool, set(page.tasks))
             self._pools.pop(outcome.pool, None)
         elif isinstance(outcome, PoolNotFound) and isinstance(command, (LeavePool, Work)):
@@ -184,7 +184,7 @@ class TaskBook(Book):
             self._stopped(outcome.pool, command.session)
             mine = [t for t, (holder, _) in page.held.items() if holder == command.session]
             if outcome.freed != len(mine):
-                self.complain("tasks", f"{outcome} at {entry.index}, the book has {mine}")
+                self.complain("tasks", f"{outcome} at {entry.index}; expected {mine}")
             for token in mine:
                 del page.held[token]
         elif isinstance(outcome, TasksFinished) and isinstance(command, FinishTasks):
@@ -219,7 +219,9 @@ class TaskBook(Book):
             holders = self._stopping.get((worked.pool, id), {})
             holder = page.held.get(token, (holders.get(token), id))
             if holder != (worked.session, id):
-                self.complain("tasks", f"{worked} at {entry.index} gives back what it had not")
+                self.complain(
+                    "tasks", f"{worked} at {entry.index} releases a task that it did not hold"
+                )
             if not command.confirm:
                 holders.pop(token, None)
                 page.held.pop(token, None)
@@ -229,15 +231,23 @@ class TaskBook(Book):
             held = page.held.get(task.token)
             if held is not None:
                 if held != (worked.session, task.id):
-                    self.complain("one holder of a task", f"{worked} at {entry.index}: {held}'s")
+                    self.complain(
+                        "one holder of a task",
+                        f"{worked} at {entry.index}: the token belongs to {held}",
+                    )
                 continue
             is_new = True
             entry.gave(task.token, (worked.session, task))
             others = [h for h in page.held.values() if h[1] == task.id]
             if others and task.id != "tock":
-                self.complain("one holder of a task", f"{worked} at {entry.index}: {others} too")
+                self.complain(
+                    "one holder of a task", f"{worked} at {entry.index}: also held by {others}"
+                )
             if stopping := self._stopping.get((worked.pool, task.id)):
-                self.complain("one holder of a task", f"{worked} at {entry.index}: {stopping} too")
+                self.complain(
+                    "one holder of a task",
+                    f"{worked} at {entry.index}: {stopping} has not stopped yet",
+                )
             page.renewed.discard(task.id)
             if task.id not in page.tasks:
                 self.complain("tasks", f"{worked} at {entry.index}: no task {task.id}")
@@ -260,7 +270,9 @@ class TaskBook(Book):
                 for some in range(active - page.delayed, active + 1)
             }
             if worked.share not in shares:
-                self.complain("fair shares", f"{worked} at {entry.index}: not of {shares}")
+                self.complain(
+                    "fair shares", f"{worked} at {entry.index}: expected a share in {shares}"
+                )
 
     def _put(self, entry: Entry, outcome: TasksPut, command: PutTasks) -> None:
         page = self._pools.setdefault(outcome.pool, PoolPage())
@@ -268,7 +280,7 @@ class TaskBook(Book):
         named = {task.id for task in command.tasks}
         gone = page.tasks.keys() - named if command.replace else set()
         if (outcome.added, outcome.removed) != (len(named - page.tasks.keys()), len(gone)):
-            self.complain("tasks", f"{outcome} at {entry.index}, the book has {page.tasks}")
+            self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
         self._drop(outcome.pool, gone)
         held = {id for _, id in page.held.values()}
         for task in command.tasks:
@@ -276,7 +288,7 @@ class TaskBook(Book):
                 page.renewed.add(task.id)
             page.tasks[task.id] = task.data
         if outcome.total != len(page.tasks):
-            self.complain("tasks", f"{outcome} at {entry.index}, the book has {page.tasks}")
+            self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
         self.count("put", outcome.added)
 
     def _drop(self, pool: str, ids: set[str]) -> None:
@@ -314,7 +326,7 @@ class TaskBook(Book):
             ids = {task.id for task in pictures}
             page.delayed = sum(run.state == "delayed" for task in pictures for run in task.runs)
             if ids != page.tasks.keys():
-                self.complain("tasks", f"{name} after {index}: {ids}, book {page.tasks}")
+                self.complain("tasks", f"{name} after {index}: found {ids}; expected {page.tasks}")
             held: dict[int, tuple[str, str]] = {
                 run.token: (run.holder, task.id)
                 for task in pictures
@@ -322,7 +334,7 @@ class TaskBook(Book):
                 if run.token is not None and run.holder is not None
             }
             if held != page.held:
-                self.complain("tasks", f"{name} after {index}: {held}, book {page.held}")
+                self.complain("tasks", f"{name} after {index}: found {held}; expected {page.held}")
             for task in pictures:
                 if task.next_slot_ms is not None and task.schedule is not None:
                     every_ms = task.schedule.every_ms or 0

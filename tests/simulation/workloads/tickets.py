@@ -72,11 +72,15 @@ class TicketBook(Book):
             if isinstance(f.outcome, TicketClaimed):
                 key = (f.outcome.name, f.outcome.ticket)
                 if f.outcome.data not in data.get(key, set()):
-                    self.complain("tickets", f"{f.outcome} at {entry.index}: no such data")
+                    self.complain(
+                        "tickets", f"{f.outcome} at {entry.index}: the ticket never had this data"
+                    )
         self._queue(entry)
         for key, (session, _) in [*self._issued.items(), *self._claimed.items()]:
             if session in entry.gone:
-                self.complain("no orphaned grants", f"{key} is still of {session}")
+                self.complain(
+                    "no orphaned grants", f"{key} still belongs to the ended session {session}"
+                )
         self.check(entry.machine)
 
     def _hear(
@@ -99,11 +103,13 @@ class TicketBook(Book):
                 self.complain("grants are told", f"{where}: {answer}")
         if event.what in {"issued", "returned"}:
             if key in self._issued:
-                self.complain("tickets", f"{where}, which is issued already")
+                self.complain("tickets", f"{where}, but the ticket is already issued")
             self._issued[key] = whose
         elif event.what == "granted":
             if key not in self._issued or key in self._claimed:
-                self.complain("one claimant", f"{where}: {self._claimed.get(key)} has it")
+                self.complain(
+                    "one claimant", f"{where}: the ticket is claimed by {self._claimed.get(key)}"
+                )
             self._claimed[key] = whose
         elif event.what != "changed":
             if self._issued.get(key) == whose:
@@ -111,9 +117,9 @@ class TicketBook(Book):
             elif self._claimed.get(key) == whose:
                 del self._claimed[key]
             else:
-                self.complain("tickets", f"{where}, which was not had so")
+                self.complain("tickets", f"{where}, but there was no such ticket or claim")
             if event.what == "released" and (*key, event.token) not in released:
-                self.complain("tickets", f"{where}, which nobody asked for")
+                self.complain("tickets", f"{where}, without a request")
 
     def _queue(self, entry: Entry) -> None:
         """Check that no ticket goes to a claim that arrived later than a waiting one."""
@@ -134,7 +140,7 @@ class TicketBook(Book):
                         outcome.ticket,
                     }
                     if could and waiter.is_before(served):
-                        self.complain("no barging", f"{outcome} at {entry.index} before {waiter}")
+                        self.complain("no barging", f"{outcome} at {entry.index} overtook {waiter}")
 
     def check(self, machine: Machine) -> None:
         """Compare the machine with the events, and check that no claim waits for a free ticket."""
@@ -148,11 +154,11 @@ class TicketBook(Book):
                 if ticket.claimant is not None:
                     claimed[name, ticket.ticket] = (ticket.claimant, ticket.claim_token)
                 elif any(waiter.ticket in {None, ticket.ticket} for waiter in info.waiters):
-                    self.complain("no stuck waiter", f"{ticket} is free")
+                    self.complain("no stuck waiter", f"{ticket} is free, but a claim waits")
         if (issued, claimed) != (self._issued, self._claimed):
             self.complain(
                 "tickets",
-                f"machine {issued} {claimed}, book {self._issued} {self._claimed}",
+                f"found {issued} {claimed}; expected {self._issued} {self._claimed}",
             )
 
 
