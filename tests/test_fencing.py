@@ -117,7 +117,7 @@ class TestFence:
         assert (caught.value.token, caught.value.newest, caught.value.definite) == (6, 7, True)
 
     @pytest.mark.parametrize("token", [0, -1, True, "7", 2**63])
-    def test_what_is_no_token_is_an_error(self, token: Any) -> None:
+    def test_an_invalid_token_is_an_error(self, token: Any) -> None:
         """Such a value is never accepted."""
         with pytest.raises(ValueError, match="is not a valid token"):
             Fence().admit("a", token)
@@ -289,7 +289,7 @@ class TestSql:
             thread.join()
         assert self.state(database) == "by 8"
 
-    def test_a_trigger_refuses_those_who_forgot_to_ask(self, database: Path) -> None:
+    def test_a_trigger_refuses_writes_that_skip_the_check(self, database: Path) -> None:
         """The table checks a column itself."""
         guard = fencing.SQL_GUARD_SQLITE.format(table="orders")
         update = "UPDATE orders SET state = ?, fence = ? WHERE id = 1"
@@ -406,7 +406,7 @@ class TestObjects:
         assert found is not None
         assert (found.data, found.token) == (b"one+two", 5)
 
-    def test_who_is_overtaken_looks_again(self) -> None:
+    def test_an_overtaken_writer_reads_again(self) -> None:
         """If the object changed after it was read with an older token, the new content is computed
         again.
         """
@@ -423,7 +423,7 @@ class TestObjects:
         put_fenced(store, "k", made, 9)
         assert store.get("k") == Stored(b"2+mine", '"3"', 9)
 
-    def test_who_is_overtaken_for_ever_gives_up(self) -> None:
+    def test_a_writer_that_is_always_overtaken_gives_up(self) -> None:
         """Nothing was written."""
         store = S3Store(Bucket(), "b")
 

@@ -144,7 +144,7 @@ class TestForce:
         assert process.stdout.at_eof()
 
 
-class TestSurroundings:
+class TestEnvironment:
     """The command has the same environment as without `coterie`."""
 
     async def test_a_job_can_be_stopped_and_continued(self, tmp_path: Path) -> None:

@@ -313,7 +313,7 @@ class TestLoss:
         assert re.search(r"sent SIGKILL to .*\bsh\b", err)
 
 
-class TestSisters:
+class TestSemaphoreAndClaim:
     """`coterie semaphore` and `coterie claim`."""
 
     async def test_units_are_held_while_the_command_runs(self) -> None:

@@ -33,7 +33,7 @@ def state(**more: Any) -> ClusterState:
     return msgspec.convert(view(**more), ClusterState)
 
 
-class TestJudging:
+class TestVerdicts:
     """Verdicts and their reasons."""
 
     def test_a_node_without_the_access_control_of_the_others(self) -> None:

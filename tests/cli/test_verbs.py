@@ -284,7 +284,7 @@ class TestExitCodes:
         )
 
 
-class TestAsking:
+class TestRequests:
     """Requests."""
 
     def test_a_repeat_with_the_same_key_has_no_effect(self, shell: Shell) -> None:

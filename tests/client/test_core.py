@@ -343,7 +343,7 @@ class TestRepeating:
         assert isinstance(error_in(call.resumed(25)), NoLeader)
 
 
-class TestMeaning:
+class TestDefiniteErrors:
     """Whether a failed call certainly had no effect."""
 
     def test_only_definite_failures_make_a_definite_call(self) -> None:

@@ -73,7 +73,7 @@ async def two(dial: Dial) -> BeanstalkClient:
 
 
 class TestJobs:
-    async def test_the_life_of_a_job(self, one: BeanstalkClient) -> None:
+    async def test_a_job_is_put_reserved_and_deleted(self, one: BeanstalkClient) -> None:
         """Put, peek, reserve, delete; ids count from 1."""
         assert await one.ask("put 0 0 60 5", b"a\r\nb\0") == "INSERTED 1"
         assert await one.ask("peek 1") == "FOUND 1 5\r\na\r\nb\0"

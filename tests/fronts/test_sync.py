@@ -482,7 +482,7 @@ class TestTimeouts:
         got = await api.get(f"/fifo/{fifo}/done/{first}")
         assert got.said == (404, "ticket not found\n")
 
-    async def test_zero_is_no_timeout(self, api: Asker) -> None:
+    async def test_zero_disables_the_timeout(self, api: Asker) -> None:
         """As in sync's README."""
         fifo = await made(api, "?accept_timeout=0&done_timeout=0&unused_destroy_timeout=0")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -529,7 +529,7 @@ class TestTimeouts:
             assert got.body.endswith(b" in time\n")
 
 
-class TestClientsThatGo:
+class TestDisconnects:
     async def test_a_disconnected_client_accepts_nothing(self, api: Asker) -> None:
         """Its ticket keeps its position until its timeout."""
         fifo = await made(api, "?accept_timeout=5s")

@@ -129,7 +129,7 @@ async def test_entries_and_advice(api: Api) -> None:
     assert (len(session["holds"]), session["more_holds"]) == (1, 2)
 
 
-async def test_who_held_a_lock_when(api: Api) -> None:
+async def test_the_history_shows_the_holders_of_a_lock(api: Api) -> None:
     first = await api.open("1h", name="first")
     await api.acquire("a", first, mode="shared")
     await _hold(api, first, "a", 600_000)

@@ -27,7 +27,7 @@ async def test_a_session_is_opened_with_its_ttl_and_token(any_api: Api) -> None:
     assert int(got.headers["Coterie-Index"]) >= 1
 
 
-async def test_a_session_shows_who_it_is_and_what_it_has(any_api: Api) -> None:
+async def test_a_session_shows_its_name_grants_and_waits(any_api: Api) -> None:
     """The view has the name, the TTL, grants and waits."""
     holder = await any_api.open(name="w1", meta={"host": "a"})
     waiter = await any_api.open()
@@ -64,7 +64,7 @@ async def test_a_keepalive_renews_for_the_whole_ttl(any_api: Api) -> None:
     assert (await any_api.get(f"/v1/sessions/{session}")).body["expires_in_ms"] == 4_000
 
 
-async def test_an_expired_session_is_gone_and_says_so(any_api: Api) -> None:
+async def test_an_expired_session_returns_410(any_api: Api) -> None:
     """Every call returns 410 for ended sessions, and 404 for unknown ones."""
     session = await any_api.open(ttl="1s")
     await any_api.advance(1_000)
@@ -96,7 +96,7 @@ async def test_many_keepalives_go_in_one_call(any_api: Api) -> None:
     }
 
 
-async def test_a_keepalive_tells_of_a_grant_whose_response_was_lost(any_api: Api) -> None:
+async def test_a_keepalive_reports_a_grant_whose_response_was_lost(any_api: Api) -> None:
     """`holds_revision` changes with the grants of the session."""
     holder, waiter = await any_api.open(), await any_api.open()
     token = (await any_api.acquire("orders", holder)).body["token"]
@@ -112,7 +112,7 @@ async def test_a_keepalive_tells_of_a_grant_whose_response_was_lost(any_api: Api
     assert shown["holds_revision"] == after
 
 
-async def test_a_closed_session_frees_what_it_held(any_api: Api) -> None:
+async def test_closing_a_session_releases_its_grants(any_api: Api) -> None:
     """The response is 204 without a body, and the lock is released."""
     session = await any_api.open()
     await any_api.acquire("orders", session)

@@ -305,7 +305,7 @@ class TestWork:
         assert (await work(api, session, limit=-1)).code == "bad_request"
 
 
-class TestHandIn:
+class TestFinish:
     async def test_finish_tasks(self, any_api: Api) -> None:
         """A repeat is refused for each task."""
         session = await any_api.open()

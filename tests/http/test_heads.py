@@ -37,14 +37,14 @@ def test_a_head_has_its_parts() -> None:
         ("GET / HTTP/1.0", True),
     ],
 )
-def test_a_client_says_whether_it_goes_on(line: str, is_last: bool) -> None:
+def test_the_head_determines_keep_alive(line: str, is_last: bool) -> None:
     """The version or the Connection header determines this."""
     head = read(f"{line}\r\n\r\n".encode())
     assert head is not None
     assert head.is_last == is_last
 
 
-def test_a_part_of_a_head_is_none_yet() -> None:
+def test_a_partial_head_is_not_parsed() -> None:
     """An incomplete head is not an error."""
     data = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
     for end in range(len(data)):
@@ -67,7 +67,7 @@ def test_a_head_that_is_not_valid_is_refused_with_the_reason(data: bytes, why: s
         read(data)
 
 
-def test_bytes_behind_a_request_in_chunks_are_not_its_own() -> None:
+def test_bytes_after_a_chunked_request_are_ignored() -> None:
     """They are ignored, whatever they are."""
     head = b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     for more in (head, head + b"3\r\nabc\r\n", b"HELLO", b"\x00"):

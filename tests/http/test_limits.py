@@ -24,7 +24,7 @@ def opened(connections: Limits) -> Any:
     return connection
 
 
-def test_who_sends_no_head_is_closed_when_others_come() -> None:
+def test_a_silent_connection_is_closed_when_others_arrive() -> None:
     """A connection that is silent for too long is closed; one that has sent a request is not."""
     now = [0.0]
     connections = Limits(limit=10, head_timeout_s=5.0, clock=lambda: now[0])
@@ -40,7 +40,7 @@ def test_who_sends_no_head_is_closed_when_others_come() -> None:
     assert not late.is_closed
 
 
-def test_a_full_house_closes_who_idles_longest() -> None:
+def test_a_full_server_closes_the_longest_idle_connection() -> None:
     """The connection that has been idle longest is closed; a busy one is not."""
     connections = Limits(limit=3, head_timeout_s=5.0, clock=lambda: 0.0)
     busy, first, second = (opened(connections) for _ in range(3))
@@ -72,7 +72,7 @@ def test_a_closed_connection_is_forgotten() -> None:
     assert not connection.is_closed
 
 
-def test_who_idles_for_too_long_is_swept_away() -> None:
+def test_idle_connections_are_closed() -> None:
     """A connection is closed if it is idle after its last response, or has never sent a request; a
     busy one is not.
     """

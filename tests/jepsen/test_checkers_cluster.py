@@ -84,7 +84,7 @@ def heard(story: Story, stream: str, index: int, seq: int = 0, **more: Any) -> N
     story.fact("watch.event", stream, index=index, seq=seq, **{**event, **more})
 
 
-def test_streams_through_cuts_are_right() -> None:
+def test_streams_through_cuts_are_valid() -> None:
     """A stream that was interrupted within an entry receives the whole entry again."""
     story = Story()
     opened(story, "one", 3)
@@ -177,7 +177,7 @@ def test_one_position_with_two_states_is_found() -> None:
     assert [line.key for line in verdict.counterexample] == ["n1", "n2"]
 
 
-def test_any_crash_or_traceback_is_found_and_nobody_looking_is_no_pass() -> None:
+def test_crashes_tracebacks_and_missing_observations_are_violations() -> None:
     """Each fact is a violation."""
     story = Story()
     assert HYGIENE.check(story.lines).valid is None
@@ -207,7 +207,7 @@ def durable() -> Story:
     return story
 
 
-def test_reads_that_show_what_is_there_are_right() -> None:
+def test_reads_of_existing_grants_are_valid() -> None:
     """For every type of grant."""
     story = durable()
     story.did("lock.read", "x", holders=[{"session": "a", "token": 5}])
@@ -254,7 +254,7 @@ def test_a_read_that_misses_something_is_found(
     assert len(verdict.counterexample) == 4
 
 
-def test_what_may_have_been_undone_need_not_be_shown() -> None:
+def test_a_read_may_omit_a_grant_that_may_have_ended() -> None:
     """By a request without a response, or by the end of a session."""
     story = durable()
     story.lose(story.begin("lock.release", "x", session="a", token=5))
@@ -268,7 +268,7 @@ def test_what_may_have_been_undone_need_not_be_shown() -> None:
 # Progress.
 
 
-def test_what_answers_after_healing_is_right() -> None:
+def test_a_response_after_healing_is_valid() -> None:
     """Within the time limit; a refusal by the state machine is a response."""
     story = Story()
     story.fact("heal", election_ms=100)
@@ -311,7 +311,7 @@ def bad_progress() -> dict[str, Story]:
 
 
 @pytest.mark.parametrize("name", list(bad_progress()))
-def test_what_does_not_recover_is_found(name: str) -> None:
+def test_a_missing_recovery_is_found(name: str) -> None:
     """With a short counterexample."""
     verdict = PROGRESS.check(bad_progress()[name].lines)
     assert verdict.valid is False, verdict

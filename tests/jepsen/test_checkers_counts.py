@@ -37,7 +37,7 @@ def look(story: Story, limit: int, free: int, *holders: tuple[str, int, int]) ->
     story.did("semaphore.read", "s", limit=limit, held=held, free=free, holders=shown, waiters=[])
 
 
-def test_units_up_to_the_limit_are_right(story: Story) -> None:
+def test_units_up_to_the_limit_are_valid(story: Story) -> None:
     """Released units can be acquired again."""
     story.did("semaphore.set", "s", {"limit": 3}, limit=3)
     take(story, "a", 5, 2)
@@ -153,7 +153,7 @@ def test_a_claim_after_the_ticket_was_revoked_is_found(story: Story) -> None:
     assert CLAIMS.check(story.lines).valid is False
 
 
-def test_a_ticket_that_nobody_issued_is_found(story: Story) -> None:
+def test_a_ticket_that_was_never_issued_is_found(story: Story) -> None:
     """In a claim and in a list."""
     claim(story, "t", "b", 5)
     assert CLAIMS.check(story.lines).valid is False
@@ -217,7 +217,7 @@ def read_room(story: Story, waiting: int, active: int, expired: int, end: int) -
     )
 
 
-def test_a_room_that_goes_on_is_right() -> None:
+def test_a_room_that_advances_in_order_is_valid() -> None:
     """Places in order, and a window that moves at the configured rate."""
     story = Story()
     story.did("room.set", "w", ROOM)

@@ -35,7 +35,7 @@ def listed(story: Story, *jobs: int) -> None:
     story.did("job.list", "t", jobs=left)
 
 
-def test_lives_of_jobs_that_are_right() -> None:
+def test_valid_histories_of_jobs_are_accepted() -> None:
     """Jobs that are finished, reserved twice in succession, cancelled, remaining, or lost before
     they were put.
     """
@@ -62,7 +62,7 @@ def test_lives_of_jobs_that_are_right() -> None:
     assert "4 acknowledged puts" in verdict.summary
 
 
-def test_a_reservation_that_may_be_over_is_nobody_s() -> None:
+def test_a_reservation_that_may_have_expired_has_no_holder() -> None:
     """After the TTR, another worker may get the job; a touch extends the time."""
     for touches, valid in ((False, True), (True, False)):
         story = Story()
@@ -189,7 +189,7 @@ def read(story: Story, held: tuple[int, ...], shares: tuple[int, ...], runs: int
     )
 
 
-def test_work_that_goes_round_is_right() -> None:
+def test_work_that_moves_between_workers_is_valid() -> None:
     """Tasks are held, reported again, released, held by another worker, and finished; a slot runs."""
     story = pool()
     work(story, "a", ("x", 5), ("y", 6))

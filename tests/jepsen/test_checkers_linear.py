@@ -133,7 +133,7 @@ def test_a_sharer_may_come_to_have_it_alone(story: Story) -> None:
     assert LOCKS.check(story.lines).passed
 
 
-def test_reads_of_what_a_node_happens_to_know_are_not_judged(story: Story) -> None:
+def test_stale_reads_are_not_checked(story: Story) -> None:
     """Such reads accept outdated data."""
     acquire(story, "a", 5)
     story.did("lock.read", "x", {"consistency": "stale"}, holders=[])

@@ -30,7 +30,7 @@ def release(story: Story, lock: str, session: str, token: int) -> None:
     story.did("lock.release", lock, {"session": session, "token": token}, released=True)
 
 
-def test_one_after_another_is_right(story: Story) -> None:
+def test_successive_holders_are_valid(story: Story) -> None:
     """Even if the second client got the response before the first one got that to its release."""
     acquire(story, "x", "a", 5)
     leaving = story.begin("lock.release", "x", session="a", token=5)
@@ -52,7 +52,7 @@ def test_two_holders_at_a_time_are_found(story: Story) -> None:
     assert len(verdict.counterexample) <= 8
 
 
-def test_who_may_be_dead_holds_nothing_for_sure(story: Story) -> None:
+def test_a_session_that_may_have_expired_is_not_a_certain_holder(story: Story) -> None:
     """After the TTL since its last renewal, another session may have the lock, but not before."""
     acquire(story, "x", "c", 5)
     story.wait(2_000)
@@ -60,7 +60,7 @@ def test_who_may_be_dead_holds_nothing_for_sure(story: Story) -> None:
     assert EXCLUSION.check(story.lines).passed
 
 
-def test_a_renewal_makes_sure_for_longer(story: Story) -> None:
+def test_a_renewal_extends_the_certain_hold(story: Story) -> None:
     """A session that is renewed later was alive all the time before."""
     acquire(story, "x", "c", 5)
     story.wait(700)
@@ -130,7 +130,7 @@ def test_tokens_rise_over_all_that_is_locked(story: Story) -> None:
     assert TOKENS.check(story.lines).valid is False
 
 
-def test_who_holds_already_is_told_its_old_token(story: Story) -> None:
+def test_a_holder_that_acquires_again_gets_its_old_token(story: Story) -> None:
     """Even if it never received the first response."""
     acquire(story, "x", "a", 5, "shared")
     story.lose(story.begin("lock.acquire", "x", session="b", mode="shared"))
@@ -153,7 +153,7 @@ def write(story: Story, item: str, token: int, read: int, value: int, previous: 
     )
 
 
-def test_updates_that_have_read_what_they_overwrite_are_right(story: Story) -> None:
+def test_updates_based_on_the_latest_value_are_valid(story: Story) -> None:
     """A refused write is ignored."""
     write(story, "fenced/x", 1, 0, 1, 0)
     story.was_refused("store.write", "fenced/x", "fenced", token=0, read=0, value=7)

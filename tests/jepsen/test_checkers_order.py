@@ -27,7 +27,7 @@ def turn(story: Story, ticket: str, token: int, *, is_done: bool = True) -> None
         story.did("fifo.done", "f", {"ticket": ticket, "token": token}, done=True)
 
 
-def test_turns_in_order_are_right() -> None:
+def test_turns_in_order_are_valid() -> None:
     """Also if a client leaves, and if two clients receive the same turn."""
     story = fifo()
     for number, ticket in enumerate("abc", 1):
@@ -39,7 +39,7 @@ def test_turns_in_order_are_right() -> None:
     assert TURNS.check(story.lines).passed
 
 
-def test_who_overtakes_is_found() -> None:
+def test_overtaking_is_found() -> None:
     """The counterexample contains both arrivals and both turns."""
     story = fifo()
     join(story, "a", 1)
@@ -95,7 +95,7 @@ def queue(room: str) -> Queue:
     return story
 
 
-def test_who_was_seen_waiting_is_served_first() -> None:
+def test_an_observed_waiter_is_served_first() -> None:
     """For locks and semaphores; the opposite order is found."""
     for room in ("lock", "semaphore"):
         for first, later, valid in ((5, 6, True), (6, 5, False)):
@@ -117,7 +117,7 @@ def test_a_better_priority_may_overtake() -> None:
     assert WAITERS.check(story.lines).passed
 
 
-def test_who_waited_before_may_return_to_its_place() -> None:
+def test_a_returning_waiter_may_keep_its_position() -> None:
     """Its first request ended without a grant, and the next one gets the same position."""
     story = Queue()
     story.did("lock.acquire", "x", {"session": "h"}, token=4)
@@ -131,7 +131,7 @@ def test_who_waited_before_may_return_to_its_place() -> None:
     assert WAITERS.check(story.lines).passed
 
 
-def test_who_had_to_ask_again_may_have_lost_its_place() -> None:
+def test_a_repeated_request_may_have_lost_its_position() -> None:
     """Repeated requests are not checked."""
     story = queue("lock")
     story.ok(story.first, token=6, attempts=2)

@@ -43,7 +43,7 @@ SEEDS = range(25)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_is_right_passes_every_check(seed: int) -> None:
+def test_a_correct_system_passes_every_check(seed: int) -> None:
     """Responses are lost, requests are repeated and sessions end, all without a violation."""
     lines = Reference(seed).run()
     print(f"replay: Reference({seed}).run(), {len(lines)} lines")
@@ -68,7 +68,7 @@ def test_every_defect_is_found_by_its_check(defect: str) -> None:
 
 
 @pytest.mark.parametrize("defect", ["two holders", "stale reads"])
-def test_a_lock_that_is_not_one_is_no_one_lock(defect: str) -> None:
+def test_a_broken_lock_is_not_linearizable(defect: str) -> None:
     """The search finds the violations without special knowledge about locks."""
     verdicts = [LinearLocks().check(Reference(seed, defect).run()) for seed in range(10)]
     wrong = [verdict for verdict in verdicts if verdict.valid is False]
@@ -76,7 +76,7 @@ def test_a_lock_that_is_not_one_is_no_one_lock(defect: str) -> None:
     assert min(len(verdict.counterexample) for verdict in wrong) <= 8
 
 
-def test_a_semaphore_that_gives_too_much_is_no_one_semaphore() -> None:
+def test_a_semaphore_that_exceeds_its_limit_is_not_linearizable() -> None:
     """Also a semaphore that grants units before it exists."""
     verdicts = [LinearSemaphores().check(Reference(seed, "one unit more").run()) for seed in SEEDS]
     assert sum(verdict.valid is False for verdict in verdicts) >= 5

@@ -20,7 +20,7 @@ def gone(story: Story) -> None:
     story.was_refused("session.read", "a", "session_expired")
 
 
-def test_an_end_after_the_ttl_is_right() -> None:
+def test_an_end_after_the_ttl_is_valid() -> None:
     """The TTL counts from the time when the last renewal was sent."""
     story = story_of()
     story.wait(500)
@@ -82,7 +82,7 @@ def test_many_renewed_at_once_count_for_each() -> None:
     assert SESSIONS.check(story.lines).valid is False
 
 
-def test_a_life_too_long_is_found_in_the_calm_only() -> None:
+def test_a_late_expiry_is_found_only_without_faults() -> None:
     """Cluster time may stand still during faults."""
     for is_healed, valid in ((False, True), (True, False)):
         story = story_of()
@@ -103,7 +103,7 @@ def test_all_of_the_ttl_may_be_left_at_the_healing() -> None:
     assert SESSIONS.check(story.lines).passed
 
 
-def test_what_may_have_been_renewed_is_not_late() -> None:
+def test_a_session_that_may_have_been_renewed_is_not_late() -> None:
     """A renewal without a response may have arrived late."""
     story = story_of()
     story.fact("heal", election_ms=500)
@@ -125,7 +125,7 @@ def test_a_dead_session_that_still_holds_or_waits_is_found() -> None:
         assert len(verdict.counterexample) == 4
 
 
-def test_what_is_lost_at_another_position_is_found() -> None:
+def test_a_grant_that_ends_apart_from_its_session_is_found() -> None:
     """The end of a session and of its grants are in one log entry."""
     for index, valid in ((7, True), (8, False)):
         story = story_of()

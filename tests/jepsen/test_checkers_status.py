@@ -68,7 +68,7 @@ def elected() -> Story:
     return story
 
 
-def test_a_change_of_leader_that_everybody_notices_is_right() -> None:
+def test_a_change_of_leader_that_all_nodes_report_is_valid() -> None:
     """The old leader continues for its election timeout; a suspended node sends one outdated
     report.
     """
@@ -177,7 +177,7 @@ def test_a_lie_that_lasts_is_found(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", list(LIES))
-def test_the_same_word_is_none_for_less_than_a_second(name: str) -> None:
+def test_a_briefly_outdated_status_is_valid(name: str) -> None:
     """The node could still believe it, or had just been resumed."""
     tell, _ = LIES[name]
     lines = tell().lines
@@ -188,7 +188,7 @@ def test_the_same_word_is_none_for_less_than_a_second(name: str) -> None:
     assert (last.time_ns - first.time_ns) / MS >= 1_000
 
 
-def test_what_is_heard_late_is_not_judged() -> None:
+def test_a_status_during_network_delays_is_not_checked() -> None:
     """If messages are delayed, a former leader may still receive confirmations."""
     verdict = STATUS.check(old_leader(late=True).lines)
     assert verdict.passed, verdict
@@ -219,6 +219,6 @@ def test_a_read_now_and_then_is_service_enough() -> None:
     assert verdict.passed, verdict
 
 
-def test_without_looks_nothing_is_decided() -> None:
+def test_without_observations_nothing_is_decided() -> None:
     """The history contains no status."""
     assert STATUS.check([]).valid is None

@@ -80,7 +80,7 @@ def problem(code: str, *, definite: bool, **more: Any) -> dict[str, Any]:
     return {"code": code, "definite": definite, **more}
 
 
-def test_only_what_the_cluster_says_for_sure_is_a_failure() -> None:
+def test_only_definite_errors_are_failures() -> None:
     """Only definite problems are failures; all other unsuccessful responses leave the operation
     open.
     """
@@ -144,7 +144,7 @@ async def test_no_answer_in_time_leaves_it_open() -> None:
     assert (reply.outcome, reply.error) == (Type.INFO, "late")
 
 
-async def test_nobody_at_the_address_is_a_failure() -> None:
+async def test_a_refused_connection_is_a_failure() -> None:
     """Without a connection, nothing was sent."""
     with socket.socket() as bound:
         # Bound, but not listening, so no other process can get this port.
@@ -165,7 +165,7 @@ async def test_a_read_leaves_nothing_open() -> None:
     assert first.process == second.process
 
 
-async def test_a_client_that_hangs_up_knows_nothing() -> None:
+async def test_a_cancelled_call_has_an_unknown_outcome() -> None:
     """A cancelled call ends as info before the cancellation is passed on."""
     node = Scripted(SILENCE)
     async with asking(n1=node) as client:
@@ -199,7 +199,7 @@ async def test_a_patient_client_asks_other_nodes_under_the_same_key() -> None:
     assert all(f"idempotency-key: {'k' * 32}" in head for head in heads)
 
 
-async def test_a_sure_failure_after_an_open_attempt_stays_open() -> None:
+async def test_a_definite_failure_after_an_open_attempt_stays_open() -> None:
     """The current lack of a leader proves nothing about earlier attempts."""
     no_leader = (503, problem("no_leader", definite=True))
     async with asking(n1=Scripted(DROP, no_leader)) as client:
@@ -272,7 +272,7 @@ async def test_events_are_read_as_they_come(tmp_path: Path) -> None:
     assert event.id == event.data["index"]
 
 
-async def test_a_paused_slot_stands_still_until_it_may_go_on() -> None:
+async def test_a_paused_slot_waits_until_it_is_resumed() -> None:
     """Other slots continue."""
     arena = Arena(Recorder(), random.Random(7), {"n1": ("http://a", "http://b")})
     arena.pause(0)

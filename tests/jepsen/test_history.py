@@ -23,7 +23,7 @@ def test_an_operation_is_an_invoke_and_its_completion() -> None:
     assert not one.is_open and not two.is_open
 
 
-def test_what_nobody_knows_is_open_for_ever() -> None:
+def test_an_operation_with_an_unknown_outcome_stays_open() -> None:
     """An info and a missing completion both leave the operation open."""
     recorder = Recorder()
     first, second = recorder.process(), recorder.process()

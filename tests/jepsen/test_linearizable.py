@@ -108,7 +108,7 @@ def test_a_write_of_the_present_value_may_be_needed_later() -> None:
     assert search(REGISTER, history).valid is True
 
 
-def test_a_search_out_of_time_says_neither() -> None:
+def test_a_search_that_times_out_is_undecided() -> None:
     """Many open operations have many orders; an unknown result is reported as unknown."""
     rng = random.Random(3)
     adds = [op("add", 1 << number, at=(number, None)) for number in range(40)]
@@ -254,7 +254,7 @@ def test_blind_writes_of_few_values_find_their_order() -> None:
     assert search(REGISTER, operations, budget_s=60).valid is True
 
 
-def test_a_prefix_holds_what_was_known_then() -> None:
+def test_a_prefix_contains_only_earlier_events() -> None:
     """Operations that had not ended are open, and later ones are missing."""
     history = [op("write", 1, at=(0, 5)), op("read", None, 1, at=(1, 2)), op("read", at=(3, 4))]
     begun = prefix(history, 2)
@@ -273,7 +273,7 @@ def lines_of(operations: Sequence[Operation]) -> list[Line]:
     return [lines.get(at, Line(at, at, -1, Type.INFO, "nothing")) for at in range(last + 1)]
 
 
-def test_a_counterexample_is_small_and_no_reading_of_what_nobody_wrote() -> None:
+def test_a_counterexample_is_small_and_keeps_the_relevant_write() -> None:
     """Only the operations on the returned value remain of hundreds."""
     history = []
     at = 0
@@ -303,7 +303,7 @@ def test_keys_are_judged_apart_and_counted() -> None:
     assert "2 operations (0 open) on 2 keys" in verdict.summary
 
 
-def test_what_took_too_long_is_undecided() -> None:
+def test_a_check_that_takes_too_long_is_undecided() -> None:
     """The check has not passed."""
     adds = [op("add", 1 << number, at=(number, None)) for number in range(40)]
     reads = [op("read", None, -1, at=(100, 101))]
@@ -325,7 +325,7 @@ def test_a_counterexample_of_any_history_fails_by_itself(seed: int) -> None:
     assert len(small) <= len(made.operations)
 
 
-def test_models_of_sets_and_semaphores_and_jobs_say_no() -> None:
+def test_models_of_sets_semaphores_and_jobs_reject_invalid_histories() -> None:
     """An invalid history for each."""
     grow = [op("add", 1, at=(0, 1)), op("read", None, [], at=(2, 3))]
     assert search(models.grow_set(), grow).valid is False
@@ -381,7 +381,7 @@ def crowded_semaphore() -> list[Operation]:
     return history
 
 
-def test_operations_that_nobody_answered_do_not_drown_the_rest() -> None:
+def test_open_operations_do_not_overwhelm_the_search() -> None:
     """The search first tries few of them in a row, starts with the newest, and goes back when a
     token is already exceeded.
     """
@@ -391,7 +391,7 @@ def test_operations_that_nobody_answered_do_not_drown_the_rest() -> None:
 
 
 @pytest.mark.parametrize("model", [models.lock(), models.semaphore()])
-def test_whoever_has_ended_gets_nothing_any_more(model: Model[Any]) -> None:
+def test_an_ended_session_gets_no_grants(model: Model[Any]) -> None:
     """Not after its end was reported; before that, also for concurrent operations."""
     made = op("set", {"limit": 1}, {}, at=(0, 1)) if model.name == "semaphore" else None
     first = [made] if made else []
@@ -402,7 +402,7 @@ def test_whoever_has_ended_gets_nothing_any_more(model: Model[Any]) -> None:
     assert search(model, [*first, end, late]).valid is False
 
 
-def test_a_full_semaphore_tells_its_limit() -> None:
+def test_a_full_semaphore_reports_its_limit() -> None:
     """A refusal with a different limit is impossible."""
     history = [
         op("set", {"limit": 1}, {}, at=(0, 1)),

@@ -72,7 +72,7 @@ async def test_every_fault_comes_before_one_comes_too_often(seed: int) -> None:
     assert sorted(begun[5:10]) == ["a", "b", "b", "b", "c"]
 
 
-async def test_faults_are_told_in_pairs(seed: int) -> None:
+async def test_faults_are_recorded_in_pairs(seed: int) -> None:
     """Both lines share name and value, except for the phase; the second one is also recorded at the
     end of the run.
     """
@@ -85,7 +85,7 @@ async def test_faults_are_told_in_pairs(seed: int) -> None:
         assert end.value["phase"] == "end"
 
 
-async def test_the_end_of_a_fault_that_fails_is_told(seed: int) -> None:
+async def test_the_end_of_a_failed_fault_is_recorded(seed: int) -> None:
     """The exception ends the nemesis and is passed on."""
 
     @asynccontextmanager
@@ -108,7 +108,7 @@ async def test_a_fault_for_larger_clusters_is_passed_over(seed: int) -> None:
     assert {line.f for line in lines} == {"small"}
 
 
-async def test_what_goes_on_meanwhile_ends_with_the_block() -> None:
+async def test_a_background_task_ends_with_the_block() -> None:
     """It is cancelled, and its own exceptions are passed on."""
     ended = asyncio.Event()
 
@@ -130,7 +130,7 @@ async def test_what_goes_on_meanwhile_ends_with_the_block() -> None:
             await asyncio.sleep(0)
 
 
-async def test_a_rest_ends_when_it_is_told_to() -> None:
+async def test_a_rest_ends_on_request() -> None:
     """The return value shows whether time remains."""
     stop = asyncio.Event()
     assert await rest(stop, 0.0) is True
@@ -138,7 +138,7 @@ async def test_a_rest_ends_when_it_is_told_to() -> None:
     assert await rest(stop, 3600.0) is False
 
 
-def test_what_is_asked_for_by_name_must_be_here() -> None:
+def test_a_nemesis_requested_by_name_must_be_available() -> None:
     """The message contains the missing library and how to install it; a mixed nemesis works without
     it.
     """
@@ -274,7 +274,7 @@ def test_a_torn_tail_is_zeros_where_records_were(data: Path, rng: random.Random)
     assert torn[:kept] == (b"record" * 50)[:kept]
 
 
-def test_a_turned_bit_is_one(data: Path, rng: random.Random) -> None:
+def test_exactly_one_bit_is_flipped(data: Path, rng: random.Random) -> None:
     """In the newest file of its type."""
     before = (data / "snapshot-300-2.snap").read_bytes()
     assert files.bit_in("snapshot-*.snap")(data, rng) is not None
@@ -284,14 +284,14 @@ def test_a_turned_bit_is_one(data: Path, rng: random.Random) -> None:
     assert turned[0].bit_count() == 1
 
 
-def test_harm_to_what_is_not_there_is_none(tmp_path: Path, rng: random.Random) -> None:
+def test_a_missing_file_is_not_damaged(tmp_path: Path, rng: random.Random) -> None:
     """A new node has no snapshot."""
     cut = files.cut_short("journal-*.seg")
     for harm in (files.torn_tail, cut, files.garbage_tail, files.lost("snapshot-*")):
         assert harm(tmp_path, rng) is None
 
 
-def test_what_is_cut_short_or_lost_is_the_newest(data: Path, rng: random.Random) -> None:
+def test_only_the_newest_segment_is_truncated_or_lost(data: Path, rng: random.Random) -> None:
     """The older segment is unchanged."""
     files.cut_short("journal-*.seg")(data, rng)
     assert 150 <= len((data / "journal-00000002.seg").read_bytes()) < 300

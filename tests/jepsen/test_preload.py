@@ -160,7 +160,7 @@ def test_a_file_that_is_renamed_unsynced_is_there_and_empty(
     assert (data / "state").read_bytes() == b""
 
 
-def test_what_a_forked_child_writes_counts_too(play: Play, disk: NodeDisk, data: Path) -> None:
+def test_writes_of_a_forked_child_are_tracked(play: Play, disk: NodeDisk, data: Path) -> None:
     """Child processes write snapshots."""
     play(
         "fd = make('log'); sync_names()\n"
@@ -193,7 +193,7 @@ def test_a_partial_loss_keeps_a_first_part_of_the_writes(
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_writes_fail_when_told_to(play: Play, disk: NodeDisk, full: bool) -> None:
+def test_writes_fail_on_request(play: Play, disk: NodeDisk, full: bool) -> None:
     """EIO, or ENOSPC after half of a write; reads and syncs still work."""
     disk.fail_writes(after=2, full=full)
     out = play(
@@ -210,7 +210,7 @@ def test_writes_fail_when_told_to(play: Play, disk: NodeDisk, full: bool) -> Non
     assert play("print(os.write(os.open(at('log'), os.O_WRONLY | os.O_APPEND), b'1'))") == "1\n"
 
 
-def test_syncs_fail_when_told_to(play: Play, disk: NodeDisk, data: Path) -> None:
+def test_syncs_fail_on_request(play: Play, disk: NodeDisk, data: Path) -> None:
     """EIO, and the data of the failed sync can still be lost."""
     disk.fail_syncs(after=2)
     out = play(
@@ -226,7 +226,7 @@ def test_syncs_fail_when_told_to(play: Play, disk: NodeDisk, data: Path) -> None
     assert (data / "log").read_bytes() == b"one"
 
 
-def test_names_fail_when_told_to(play: Play, disk: NodeDisk) -> None:
+def test_file_creation_fails_on_request(play: Play, disk: NodeDisk) -> None:
     """No file can be created."""
     disk.fail_names(full=True)
     out = play("try: make('log')\nexcept OSError as error: print(error.errno)\n")
@@ -265,7 +265,7 @@ os.write(make('new'), b'new'); os.rename(at('new'), at('old')); sync_names(); os
         ("UNLINK", "AFTER", "", {"log": "123456"}),
     ],
 )
-def test_a_process_ends_where_it_is_told_to(
+def test_a_process_ends_at_the_requested_operation(
     ended: Callable[[str], subprocess.CompletedProcess[str]],
     disk: NodeDisk,
     data: Path,

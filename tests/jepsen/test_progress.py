@@ -10,7 +10,7 @@ import pytest
 from jepsen.progress import Progress, progress, until
 
 
-def test_only_what_was_not_reached_before_counts() -> None:
+def test_only_a_new_maximum_counts_as_progress() -> None:
     """A node that restarts and applies its log again makes no progress."""
     seen = Progress()
     for number in (0, 3, 3, 1, 2, 3, 4):
@@ -20,7 +20,7 @@ def test_only_what_was_not_reached_before_counts() -> None:
     assert seen.marks == 3
 
 
-async def test_what_stands_still_is_given_up() -> None:
+async def test_a_wait_without_progress_fails() -> None:
     """The message contains the condition."""
     ticks = itertools.count()
 
@@ -42,7 +42,7 @@ async def test_a_look_that_never_ends_is_given_up_too() -> None:
         await until(hangs, "an answer", still_s=2.0, clock=lambda: float(next(ticks)))
 
 
-async def test_what_moves_is_waited_for() -> None:
+async def test_a_wait_continues_while_there_is_progress() -> None:
     """However long it takes."""
     ticks = itertools.count()
 
@@ -56,7 +56,7 @@ async def test_what_moves_is_waited_for() -> None:
     assert await until(at_last, "the end", still_s=1.0, clock=clock)
 
 
-async def test_what_a_look_raises_is_passed_on() -> None:
+async def test_an_exception_of_the_condition_is_passed_on() -> None:
     """Unchanged and immediately."""
 
     async def fails() -> bool:

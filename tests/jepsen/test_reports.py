@@ -113,7 +113,7 @@ def loads(page: Page) -> list[str]:
 
 
 @pytest.mark.parametrize("operations", [0, 1, 400])
-def test_a_page_is_well_formed_and_asks_nobody(operations: int) -> None:
+def test_a_page_is_well_formed_and_self_contained(operations: int) -> None:
     """All tags are closed, all links stay on the page, and its policy forbids other ones."""
     text = html.page(a_history(1, operations), [accept("K2", "fine")], facts_of())
     page = Page(text)
@@ -188,7 +188,7 @@ def test_hostile_text_stays_text(tmp_path: Path) -> None:
     assert suite.find("testsuite/testcase/failure") is not None
 
 
-def test_a_counter_example_is_drawn_and_told() -> None:
+def test_a_counterexample_is_drawn_and_listed() -> None:
     """A lane per process, a bar per operation, open ones without an end, and all lines below."""
     recorder = Recorder()
     for process in (3, 5, 8):
@@ -204,7 +204,7 @@ def test_a_counter_example_is_drawn_and_told() -> None:
     assert bars.count("bar ok") == 2 and bars.count("bar info open") == 1
 
 
-def test_a_long_counter_example_says_what_it_leaves_out() -> None:
+def test_a_long_counterexample_is_marked_as_shortened() -> None:
     """The picture and the table contain a limited number of operations and lines."""
     history = a_history(4, 400)
     text = Page(html.page(history, [reject("K5", "no", history)], facts_of())).text
@@ -222,7 +222,7 @@ def test_a_big_history_makes_a_small_page() -> None:
     assert "of 100,000 operations are dots" in Page(text).text
 
 
-def test_what_stands_alone_is_never_left_out() -> None:
+def test_unusual_operations_are_never_left_out() -> None:
     """The selection contains the slowest, refused and unknown operations, and has the maximum size."""
     spans = figures.spans(a_history(3, 40_000))
     last_ns = max(span.end.time_ns for span in spans if span.end)
@@ -250,7 +250,7 @@ def test_faults_are_paired_by_name_and_value() -> None:
     assert results.make(recorder.lines, [], facts_of()).faults_count == 2
 
 
-def test_what_observers_saw_is_part_of_a_counter_example() -> None:
+def test_observations_are_part_of_a_counterexample() -> None:
     """They are marks in a separate lane, and lines in the table."""
     recorder = Recorder()
     for node in ("n1", "n2"):

@@ -113,7 +113,7 @@ async def test_members_change_during_a_run(toxiproxy_server: Server, tmp_path: P
     assert {line.key for line in lines if line.f == "node.view"} == {f"n{n}" for n in range(1, 6)}
 
 
-async def test_a_run_that_cannot_be_done_says_why_and_is_still_reported(
+async def test_a_run_that_cannot_start_is_reported_with_the_reason(
     toxiproxy_server: Server, tmp_path: Path
 ) -> None:
     """The shim is missing; the exit code means neither passed nor violated."""
@@ -130,7 +130,7 @@ def _outcome(*verdicts: Verdict, trouble: str = "") -> Outcome:
     return Outcome(plan, Path(), verdicts, trouble, 0, (), {}, 0.0)
 
 
-def test_the_exit_code_says_what_came_of_it() -> None:
+def test_the_exit_code_reflects_the_verdict() -> None:
     """A violation is worse than an incomplete run; undecided is not passed."""
     good, bad, open_ = accept("a", "x"), reject("b", "x", []), undecided("c", "x")
     assert _outcome(good).exit_code == 0

@@ -62,7 +62,7 @@ def test_minutes_are_shared_by_all_runs(line: ModuleType, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("words", [("--workload", "gardening"), ("--nemesis", "mixed,hail")])
-def test_a_name_that_is_none_is_refused(words: tuple[str, str]) -> None:
+def test_an_invalid_name_is_refused(words: tuple[str, str]) -> None:
     """Before anything starts, with a hint where to find the names."""
     command = [sys.executable, str(ROOT / "jepsen-style"), *words]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -82,7 +82,7 @@ async def test_a_cut_client_link_is_cut_and_mended(bed: Testbed) -> None:
 
 
 @on_the_bed
-async def test_the_bed_knows_who_is_gone_and_which_way_is_shut(bed: Testbed) -> None:
+async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> None:
     """Only while this is certain: nodes stopped or suspended, links cut or silent, data delayed."""
     await bed.heal()
     await bed.until_served()

@@ -20,7 +20,7 @@ def test_a_counterexample_is_in_order_and_has_every_line_once() -> None:
     assert verdict.notes == ("and 2 more",)
 
 
-def test_the_worst_of_many_is_told() -> None:
+def test_the_worst_verdict_is_reported() -> None:
     """Invalid before undecided before valid."""
     good, open_, bad = accept("a", ""), undecided("b", ""), reject("c", "", LINES)
     assert worst([good, good]) is True

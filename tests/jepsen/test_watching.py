@@ -30,7 +30,7 @@ def sse(*messages: tuple[str, int | None, object]) -> tuple[int, bytes]:
     return 200, text.encode()
 
 
-async def test_a_stream_comes_back_behind_what_it_heard() -> None:
+async def test_a_stream_resumes_after_its_last_event() -> None:
     """It resumes with the last id, and records all events in order."""
     first = {"index": 7, "seq": 0, "what": "granted", "token": 7}
     last = {"index": 12, "seq": 0, "what": "released", "token": 9}
@@ -55,7 +55,7 @@ async def test_a_stream_comes_back_behind_what_it_heard() -> None:
     assert node.heads[0].split()[1] == "/v1/watch?prefix=/locks/a"
 
 
-async def test_events_that_are_lost_are_said_to_be() -> None:
+async def test_lost_events_are_reported() -> None:
     """A resync changes the position."""
     lost = {"lost_after": 5, "from": 40}
     node = Scripted(sse(("open", 5, {}), ("resync", 40, lost), ("granted", 41, {"token": 41})))
@@ -67,7 +67,7 @@ async def test_events_that_are_lost_are_said_to_be() -> None:
     assert stream.last_id == 41
 
 
-async def test_a_goodbye_is_no_event() -> None:
+async def test_a_shutdown_notice_is_not_an_event() -> None:
     """A node that shuts down ends the stream, which continues at another node."""
     leaving = sse(("open", 5, {"after": 5}), ("bye", None, {"why": "this node is leaving"}))
     node = Scripted(leaving, sse(("open", 5, {}), ("granted", 6, {"token": 6})))
@@ -87,7 +87,7 @@ async def test_a_stream_ends_with_the_run() -> None:
     assert not arena.recorder.lines
 
 
-def test_a_fenced_store_refuses_who_was_overtaken() -> None:
+def test_a_fenced_store_refuses_stale_tokens() -> None:
     """For reads and writes, per item; the newest token remains valid."""
     store = Store(is_fenced=True)
     assert store.read("a", 3) is None

@@ -114,7 +114,9 @@ async def all_lived(
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-async def test_it_does_what_it_promises(histories: dict[str, list[Line]], name: str) -> None:
+async def test_a_workload_performs_all_its_operations(
+    histories: dict[str, list[Line]], name: str
+) -> None:
     """Each operation is successful several times, and without faults only cancelled requests remain
     open.
     """

@@ -138,7 +138,7 @@ def test_the_launcher_is_the_real_command_with_a_bug_in_it() -> None:
     assert node("--plant", "nosuch", "--", "serve", permit="1").returncode == 2
 
 
-def test_a_run_with_a_bug_says_so_in_its_name_and_its_command(tmp_path: Path) -> None:
+def test_a_planted_bug_is_in_the_name_and_the_command_of_a_run(tmp_path: Path) -> None:
     """So it is not mistaken for a run of Coterie itself."""
     real = ZOO["plant-barge"].real
     assert real is not None

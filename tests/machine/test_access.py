@@ -62,7 +62,7 @@ class AccessWalk:
         )
 
 
-def test_what_is_set_can_be_read_and_deleted() -> None:
+def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
     """A token expires after its TTL, by the wall clock."""
     drive = Drive()
     machine = drive.machine

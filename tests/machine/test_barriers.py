@@ -144,7 +144,7 @@ def test_the_next_round_begins_when_the_last_one_is_over() -> None:
     ]
 
 
-def test_a_session_that_ends_holds_nobody_up() -> None:
+def test_an_ended_session_does_not_block_the_others() -> None:
     """A member counts as having left; a waiter no longer counts for the next round."""
     drive, (a, b, c) = gate()
     drive.ask(enter(a, 2), enter(b, 2))
@@ -201,7 +201,7 @@ class BarrierStroll(Stroll):
 
 
 @pytest.mark.parametrize("number", range(scaled(20)))
-def test_barriers_answer_as_the_model_does(number: int, seed: int) -> None:
+def test_barriers_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, positions and deadlines equal those of the model, also after a snapshot."""
     walk = BarrierStroll(walk_rng(seed, number))
     machine, model = Machine(), BarrierModel()

@@ -78,7 +78,7 @@ def test_commands_are_carried_out_in_order_and_each_is_answered() -> None:
     assert len(drive.machine.locks) == 0
 
 
-def test_what_a_command_frees_is_granted_before_the_next() -> None:
+def test_released_objects_are_granted_before_the_next_command() -> None:
     """Released objects are granted to waiters before the next command."""
     drive = Drive()
     ann, bob = drive.open(1000, 1000)
@@ -126,7 +126,7 @@ def test_all_or_nothing_wants_each_thing_once_and_nothing_unchecked() -> None:
     ("limit", "what"),
     [("LOCKS_MAX", "locks"), ("OWNED_PER_SESSION_MAX", "things of a session")],
 )
-def test_all_or_nothing_looks_at_limits_as_if_all_were_done(
+def test_an_atomic_batch_checks_limits_as_a_whole(
     limit: str, what: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit allows one of the two commands."""
@@ -138,7 +138,7 @@ def test_all_or_nothing_looks_at_limits_as_if_all_were_done(
     assert isinstance(drive.one(Batch(batch[:1], atomic=True)), Batched)
 
 
-def test_a_repeat_is_told_what_the_batch_was_told() -> None:
+def test_a_repeated_batch_gets_the_first_outcome() -> None:
     """This is by number and by key, also after loading a snapshot."""
     drive = Drive()
     (ann,) = drive.open(1000)
@@ -171,7 +171,7 @@ def test_a_repeat_is_told_what_the_batch_was_told() -> None:
         [150, 5 * [[123, "pool", "1-a"]], False],
     ],
 )
-def test_a_batch_with_anything_wrong_in_it_is_no_command(value: Any) -> None:
+def test_a_batch_with_an_invalid_command_is_invalid(value: Any) -> None:
     """Batches, Abandon, waits and invalid names are refused."""
     with pytest.raises(WireError):
         commands.decode(cbor.encode(value))
@@ -255,7 +255,7 @@ def test_all_or_nothing_is_just_that(number: int, seed: int) -> None:
     assert done > 3
 
 
-def test_all_or_nothing_refuses_what_is_refused_in_an_answer() -> None:
+def test_an_atomic_batch_is_refused_if_a_job_command_fails() -> None:
     """If the worker is late, or the job is reserved or deleted, no next job is put."""
     drive = Drive()
     ann, bob = drive.open(1000, 1000)

@@ -28,7 +28,7 @@ def test_a_skipped_entry_leaves_no_mark() -> None:
     assert (drive.machine.index, drive.machine.digest) == (4, before)
 
 
-def test_shows_one_different_answer_for_ever() -> None:
+def test_one_different_outcome_changes_all_later_digests() -> None:
     """After one different outcome, the digests stay different."""
     one, other = Drive(), Drive()
     for drive in (one, other):
@@ -55,7 +55,7 @@ def test_covers_index_time_token_and_answers() -> None:
     assert len(others | {base}) == 7
 
 
-def test_full_digest_sees_what_no_answer_told_yet() -> None:
+def test_the_full_digest_detects_a_change_without_an_outcome() -> None:
     """A change that did not come from the log is detected, even if no command reads it."""
     one, other = Drive(), Drive()
     for drive in (one, other):
@@ -68,7 +68,7 @@ def test_full_digest_sees_what_no_answer_told_yet() -> None:
     assert one.machine.full_digest(cbor.encode) != other.machine.full_digest(cbor.encode)
 
 
-def test_full_digest_knows_where_a_row_ends() -> None:
+def test_the_full_digest_includes_row_boundaries() -> None:
     """The same bytes, divided into other rows, have another digest."""
     assert digest.of_rows([["ab"], ["c"]], _join) != digest.of_rows([["a"], ["bc"]], _join)
 

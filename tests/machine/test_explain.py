@@ -71,7 +71,7 @@ def test_a_circle_of_locks_is_likely() -> None:
     assert dan not in [edge.session for edge in found.edges]
 
 
-def test_a_chain_is_no_circle() -> None:
+def test_a_chain_is_not_a_cycle() -> None:
     """The last session can continue."""
     drive = Drive()
     ann, bob, cid = drive.open(9999, 9999, 9999)
@@ -130,7 +130,7 @@ def test_units_may_come_from_any_holder() -> None:
     assert circle.is_likely
 
 
-def test_who_waits_for_several_locks_needs_all_of_them() -> None:
+def test_a_waiter_for_several_locks_needs_all_of_them() -> None:
     """One of the locks in the cycle is enough, even if the other one will be released."""
     drive = Drive()
     ann, bob, cid = drive.open(9999, 9999, 9999)
@@ -145,7 +145,7 @@ def test_who_waits_for_several_locks_needs_all_of_them() -> None:
     assert circle == WaitCycle(True, (Edge(ann, "lock", "b", bob), Edge(bob, "lock", "a", ann)))
 
 
-def test_who_waits_for_two_things_apart_may_go_on_with_either() -> None:
+def test_a_session_with_two_separate_waits_may_continue_with_either() -> None:
     """Another thread of the session may release the object, so a deadlock is not likely."""
     drive = Drive()
     ann, bob, cid = drive.open(9999, 9999, 9999)
@@ -157,7 +157,7 @@ def test_who_waits_for_two_things_apart_may_go_on_with_either() -> None:
     assert not circle.is_likely
 
 
-def test_sharers_are_not_in_the_way_of_a_shared_request() -> None:
+def test_shared_holders_do_not_block_a_shared_request() -> None:
     """Readers do not block each other, so they do not complete a cycle."""
     drive = Drive()
     ann, bob, cid = drive.open(9999, 9999, 9999)
@@ -168,7 +168,7 @@ def test_sharers_are_not_in_the_way_of_a_shared_request() -> None:
     assert [each.blocker.session for each in want.obstacles] == [bob]
 
 
-def test_locks_held_already_are_not_in_the_way() -> None:
+def test_own_locks_do_not_block_a_request() -> None:
     """They count as granted, even if other sessions wait for them."""
     drive = Drive()
     ann, bob = drive.open(9999, 9999)
@@ -180,7 +180,7 @@ def test_locks_held_already_are_not_in_the_way() -> None:
     assert [each.blocker.session for each in wants["b"].obstacles] == [bob]
 
 
-def test_the_end_of_the_leases_in_the_way_is_told() -> None:
+def test_the_expiry_of_the_blocking_holders_is_reported() -> None:
     """This is when the last holder expires if none is renewed."""
     drive = Drive()
     ann, bob, cid = drive.open(500, 800, 9999)
@@ -204,7 +204,7 @@ def test_a_long_queue_is_counted_to_its_end() -> None:
     assert (len(want.obstacles), want.shown_all, want.free_in_ms) == (100, False, 9999)
 
 
-def test_the_end_of_more_holders_than_are_shown_is_not_told() -> None:
+def test_the_expiry_is_omitted_if_not_all_holders_are_shown() -> None:
     """The time is unknown then."""
     drive = Drive()
     sessions = drive.open(*[9999] * 102)
@@ -226,7 +226,7 @@ ASKS: Mapping[str, Callable[[str, str], Command]] = {
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_a_prediction_is_what_the_machine_then_answers(number: int, seed: int) -> None:
+def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
     """This is checked for all sessions and kinds, and for objects that do not exist."""
     rng = random.Random(seed * 1000 + number)
     walk, machine = AllWalk(rng), Machine(level=LEVEL)
@@ -273,7 +273,9 @@ def test_a_prediction_is_what_the_machine_then_answers(number: int, seed: int) -
 
 
 @pytest.mark.parametrize(("bound", "most"), [("SESSIONS_MAX", 2), ("STEPS_MAX", 3)])
-def test_bounds_hide_and_say_so(bound: str, most: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_explanation_beyond_a_limit_is_marked_as_incomplete(
+    bound: str, most: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A cycle beyond a limit is not found, and the explanation is marked as incomplete."""
     drive = Drive()
     ann, bob, cid = drive.open(9999, 9999, 9999)
@@ -285,7 +287,7 @@ def test_bounds_hide_and_say_so(bound: str, most: int, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("number", range(scaled(6)))
-def test_whatever_happens_can_be_explained_and_changes_nothing(number: int, seed: int) -> None:
+def test_every_state_can_be_explained_without_changing_it(number: int, seed: int) -> None:
     """Check the explanation of every session during a random walk of all primitives.
 
     A likely deadlock is a real cycle: each of its sessions waits, and is blocked by the next one.

@@ -247,7 +247,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_jobs_are_what_the_model_says(number: int, seed: int) -> None:
+def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
     index = 0
@@ -277,7 +277,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
 
 
 @pytest.mark.parametrize("number", range(scaled(5)))
-def test_jobs_from_a_snapshot_go_on_as_they_were(number: int, seed: int) -> None:
+def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
     walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
     moves = set(walk.rng.sample(range(ENTRIES), 6))
@@ -358,7 +358,7 @@ class Laws:
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_the_laws_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
+def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
     walk, machine, laws = Walk(walk_rng(seed, number)), Machine(), Laws()
     asked: dict[int, Command] = {}
@@ -370,7 +370,7 @@ def test_the_laws_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
         walk.read(told)
 
 
-def test_a_walk_meets_what_it_should_meet() -> None:
+def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:

@@ -99,7 +99,7 @@ def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
     "command", [RELEASE, ENTER, NOTED, Batch((RELEASE_ALL, RELEASE)), Batch((ENTER,))]
 )
 @pytest.mark.usefixtures("later")
-def test_what_is_newer_than_the_level_is_neither_written_nor_read(command: Command) -> None:
+def test_a_command_above_the_level_is_neither_written_nor_read(command: Command) -> None:
     """It is refused before the log, and in the log it is Undecodable in every version."""
     with pytest.raises(commands.NewerThanLevel, match="needs level 2, and the cluster has level 1"):
         commands.at(1).encode(command)
@@ -162,7 +162,7 @@ def test_an_earlier_version_stops_where_it_cannot_follow() -> None:
         Machine.load([head], newest=1)
 
 
-def test_what_no_version_knows_changes_nothing() -> None:
+def test_an_unknown_command_changes_nothing() -> None:
     """A command in the log that cannot be read has the same outcome everywhere."""
     outcomes: list[Outcome] = Drive().ask(None)
     assert outcomes == [Undecodable()]

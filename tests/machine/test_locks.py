@@ -47,7 +47,7 @@ class TestAcquire:
         (session,) = drive.open(1000)
         assert drive.one(exclusive(session)) == LockGranted("door", session, 2, False)
 
-    def test_refuses_a_held_lock_and_says_why(self) -> None:
+    def test_refuses_a_held_lock_with_details(self) -> None:
         """The refusal has the holder, its token, the length of the queue and the position."""
         drive = Drive()
         first, second, third = drive.open(1000, 1000, 1000)
@@ -105,7 +105,7 @@ class TestShared:
         assert drive.one(ReleaseLock(first, "door", 3)) == LockReleased("door")
         assert drive.machine.locks.view("door", 0).holders == [LockHolder(second, 4, "shared", 0)]
 
-    def test_a_sharer_waits_behind_one_who_wants_it_alone(self) -> None:
+    def test_a_shared_request_waits_behind_an_exclusive_one(self) -> None:
         """Readers cannot starve a writer, because they do not overtake it."""
         drive = Drive()
         first, writer, late = drive.open(1000, 1000, 1000)
@@ -175,7 +175,7 @@ class TestShared:
         assert drive.one(exclusive(second, wait_ms=500)) == LockHeld("door", first, 0, 3, 0, 1)
         assert drive.machine.counts().waiters == 0
 
-    def test_an_upgrade_does_not_pass_those_who_wait(self) -> None:
+    def test_an_upgrade_does_not_overtake_waiters(self) -> None:
         """The only holder is refused if a writer waits, and the refusal has no other holder."""
         drive = Drive()
         first, writer = drive.open(1000, 1000)
@@ -264,7 +264,7 @@ class TestQueue:
         assert owner is not None
         assert owner.waits == []
 
-    def test_a_waiting_session_that_will_not_wait_is_told_its_position(self) -> None:
+    def test_a_request_without_a_wait_returns_the_position_of_its_session(self) -> None:
         """A request without a wait does not remove the queue entry."""
         drive = Drive()
         first, second = drive.open(1000, 1000)
@@ -339,7 +339,7 @@ class TestRelease:
         assert drive.one(ReleaseLock(session, "door", 2)) == StaleToken("door", 2, 4)
         assert drive.one(exclusive(session)) == granted
 
-    def test_looks_at_the_session_first(self) -> None:
+    def test_checks_the_session_first(self) -> None:
         """An expired session gets SessionExpired for any release."""
         drive = Drive()
         (session,) = drive.open(100, now_ms=0)

@@ -44,7 +44,7 @@ def test_requests_are_applied_in_the_order_the_leader_received_them() -> None:
     ]
 
 
-def test_what_a_request_frees_is_granted_before_the_next_request() -> None:
+def test_released_objects_are_granted_before_the_next_request() -> None:
     """No later request in the entry overtakes the waiter."""
     drive = Drive()
     first, second, third = drive.open(*[1000] * 3)
@@ -100,7 +100,7 @@ def test_the_log_only_goes_forward() -> None:
     assert machine.index == 9
 
 
-def test_counts_what_there_is() -> None:
+def test_counts_all_objects() -> None:
     """There is a number for each kind of object."""
     drive = Drive()
     first, second = drive.open(1000, 1000)

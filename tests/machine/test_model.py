@@ -89,9 +89,7 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_a_machine_from_a_snapshot_goes_on_as_the_one_it_was_taken_of(
-    number: int, seed: int
-) -> None:
+def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines with the same log have equal outcomes, digests and dumps, even if one was loaded."""
     walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Machine(level=LEVEL)
     moves = set(walk.rng.sample(range(ENTRIES), 5))
@@ -107,7 +105,7 @@ def test_a_machine_from_a_snapshot_goes_on_as_the_one_it_was_taken_of(
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_the_laws_hold_on_every_walk(number: int, seed: int) -> None:
+def test_the_invariants_hold_on_every_walk(number: int, seed: int) -> None:
     """Check mutual exclusion, tokens, TTLs, the end of sessions, and exactly-once execution."""
     walk, machine, laws = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Laws()
     for index in range(1, ENTRIES + 1):
@@ -240,7 +238,7 @@ def _may_queue_again(batch: LogEntry) -> bool:
     )
 
 
-def test_a_walk_meets_what_it_should_meet() -> None:
+def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur."""
     met: set[str] = set()
     for number in WALKS:

@@ -87,7 +87,7 @@ def test_a_name_that_comes_twice_is_wanted_in_its_stronger_mode() -> None:
     assert outcome == granted(ann, ("a", 2, False))
 
 
-def test_who_waits_holds_nothing_and_is_not_overtaken() -> None:
+def test_a_waiter_holds_nothing_and_is_not_overtaken() -> None:
     """While `b` is held, `a` remains free, but later requests do not get it."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -104,7 +104,7 @@ def test_who_waits_holds_nothing_and_is_not_overtaken() -> None:
     ]
 
 
-def test_a_smaller_priority_goes_first_even_before_one_who_waits_for_several() -> None:
+def test_a_smaller_priority_overtakes_a_waiter_for_several_locks() -> None:
     """Waiters are ordered by (priority, arrival) in every queue."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -113,7 +113,7 @@ def test_a_smaller_priority_goes_first_even_before_one_who_waits_for_several() -
     assert isinstance(drive.one(AcquireLock(cid, "a", priority=-1)), LockGranted)
 
 
-def test_two_who_ask_in_opposite_orders_do_not_block_one_another() -> None:
+def test_requests_in_opposite_orders_do_not_deadlock() -> None:
     """Deadlocks are impossible, because waiters hold none of the locks."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -137,7 +137,7 @@ def test_locks_held_already_count_as_granted() -> None:
     assert outcome == granted(ann, ("a", 3, False), ("b", 2, False))
 
 
-def test_what_is_given_back_meanwhile_is_wanted_again() -> None:
+def test_a_lock_released_during_the_wait_is_requested_again() -> None:
     """The request remains in the queue of a lock that the session held, and waits for it again."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -171,7 +171,7 @@ def test_sharers_of_several_go_together() -> None:
     assert held(drive, "a") == [ann, bob]
 
 
-def test_a_lock_that_the_session_comes_by_otherwise_lets_the_rest_go() -> None:
+def test_a_lock_granted_by_another_request_unblocks_the_rest() -> None:
     """Another session is ahead in the queue, but the request is complete."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -206,7 +206,7 @@ def test_places_that_are_served_together_are_in_order_of_arrival_after_a_load_to
         ]
 
 
-def test_what_the_session_waited_for_alone_it_may_come_by_among_several() -> None:
+def test_a_grant_of_several_locks_also_serves_a_wait_for_one() -> None:
     """Both waits get the same token."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
@@ -236,7 +236,7 @@ def test_the_same_question_asked_again_shares_the_place() -> None:
     assert [type(outcome) for outcome in outcomes] == [LockReleased] + 3 * [LocksGranted]
 
 
-def test_a_wait_that_runs_out_is_told_who_was_in_the_way() -> None:
+def test_a_wait_that_times_out_reports_its_blockers() -> None:
     """Later waiters are granted then."""
     drive = Drive()
     ann, bob, cid = drive.open(9000, 9000, 9000)
@@ -265,7 +265,7 @@ def test_a_place_ends_with_its_session_and_with_its_request() -> None:
     assert len(drive.machine.locks) == 1
 
 
-def test_one_that_is_due_at_this_very_time_is_not_granted_anything() -> None:
+def test_a_waiter_that_is_due_at_the_same_time_gets_nothing() -> None:
     """The sessions of the holder and of the first waiter end together, so the next one is granted."""
     drive = Drive()
     ann, bob, cid = drive.open(100, 100, 9000)
@@ -290,7 +290,7 @@ def test_a_session_shows_every_lock_it_waits_for_with_its_position_there() -> No
     assert info.waits == [SessionWait("lock", "a", 1), SessionWait("lock", "b", 2)]
 
 
-def test_locks_are_given_back_all_or_none() -> None:
+def test_all_locks_are_released_or_none() -> None:
     """If one token is wrong, no lock is released."""
     drive = Drive()
     ann, bob = drive.open(1000, 1000)
@@ -320,7 +320,9 @@ def test_without_a_session_nothing_is_given() -> None:
         ("PARKED_MAX", 0, "parked requests"),
     ],
 )
-def test_limits_are_told(limit: str, most: int, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_limits_are_reported(
+    limit: str, most: int, what: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A refused request changes nothing."""
     drive = Drive()
     ann, bob = drive.open(1000, 1000)
@@ -331,7 +333,7 @@ def test_limits_are_told(limit: str, most: int, what: str, monkeypatch: pytest.M
     assert len(drive.machine.locks) == 1
 
 
-def test_who_stands_in_the_way_is_told_for_each_lock() -> None:
+def test_blockers_are_reported_for_each_lock() -> None:
     """Holders are first, then waiters ahead; the session itself is not included."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)

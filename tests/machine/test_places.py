@@ -44,7 +44,7 @@ def ask(request: pytest.FixtureRequest) -> Ask:
     return QUEUES[request.param]
 
 
-def test_who_lost_its_connection_and_asks_again_stands_where_it_stood(ask: Ask) -> None:
+def test_a_waiter_keeps_its_position_after_a_lost_connection(ask: Ask) -> None:
     """After a lost connection, the repeated request is ahead of later ones."""
     drive, (first, second, third) = busy()
     for position, session in enumerate((first, second), 1):
@@ -55,7 +55,7 @@ def test_who_lost_its_connection_and_asks_again_stands_where_it_stood(ask: Ask) 
     assert position_of(drive.one(ask(first), node="n2", now_ms=limits.PLACE_KEPT_MS - 1)) == 1
 
 
-def test_who_waits_by_several_requests_keeps_its_place(ask: Ask) -> None:
+def test_successive_requests_keep_their_position(ask: Ask) -> None:
     """Each short request continues the wait of the previous one."""
     drive, (first, second, _) = busy()
     drive.one(ask(first))
@@ -64,7 +64,7 @@ def test_who_waits_by_several_requests_keeps_its_place(ask: Ask) -> None:
     assert position_of(drive.one(ask(first))) == 1
 
 
-def test_who_comes_back_late_stands_at_the_end(ask: Ask) -> None:
+def test_a_waiter_that_returns_late_goes_to_the_end(ask: Ask) -> None:
     """After this time, the position is dropped."""
     drive, (first, second, third) = busy()
     drive.one(ask(first))
@@ -92,7 +92,7 @@ def test_who_comes_back_late_stands_at_the_end(ask: Ask) -> None:
     ],
     ids=["locks", "tubes"],
 )
-def test_a_place_for_one_thing_is_none_for_several(alone: Ask, several: Ask) -> None:
+def test_a_position_for_one_lock_does_not_apply_to_several(alone: Ask, several: Ask) -> None:
     """The client was not in the other queues, so it is not ahead of their waiters."""
     drive, (first, second, _) = busy()
     drive.one(alone(first))
@@ -101,7 +101,7 @@ def test_a_place_for_one_thing_is_none_for_several(alone: Ask, several: Ask) -> 
     assert position_of(drive.one(several(first))) == 2
 
 
-def test_a_client_that_is_gone_is_in_nobodys_way() -> None:
+def test_a_disconnected_client_blocks_no_waiter() -> None:
     """The next waiter is served instead."""
     drive, (first, second, _) = busy()
     (holder,) = drive.machine.locks.view("door", 0).holders

@@ -72,7 +72,7 @@ class TestNumbers:
         assert outcomes == [LockReleased("door"), LockGranted("door", third, 7, False)]
         assert drive.resolved(seq=6) == outcomes[1]
 
-    def test_what_is_acknowledged_is_forgotten_and_void(self) -> None:
+    def test_acknowledged_requests_are_forgotten_and_not_repeated(self) -> None:
         """Outcomes below `ack` are dropped, and late repeats are not executed."""
         drive = Drive()
         drive.open(1000, 1000)
@@ -90,7 +90,7 @@ class TestNumbers:
         drive.entry(0, Group(Origin("n1", 1), 1, ()))
         assert drive.repeat([1], OpenSession("s", 1000)) == [Void()]
 
-    def test_a_far_ack_costs_no_more_than_what_is_kept(self) -> None:
+    def test_a_large_jump_of_the_ack_is_fast(self) -> None:
         """A jump over 2^60 numbers is fast."""
         drive = Drive()
         drive.open(1000, 1000)
@@ -133,7 +133,7 @@ class TestNumbers:
         drive.ask(ack=9)
         assert drive.resolved(seq=4) is None
 
-    def test_a_former_life_is_void(self) -> None:
+    def test_requests_of_an_earlier_boot_are_ignored(self) -> None:
         """Requests of an earlier start of the node are not applied."""
         drive = Drive()
         drive.open(1000)
@@ -141,7 +141,7 @@ class TestNumbers:
         assert drive.one(OpenSession("s", 1000), boot=1) == Void()
         assert drive.machine.counts().sessions == 2
 
-    def test_a_new_life_leaves_the_queues_of_the_former(self) -> None:
+    def test_a_restart_withdraws_the_waits_of_the_earlier_boot(self) -> None:
         """Its waiting requests are withdrawn, and other waiters move up."""
         drive = Drive()
         first, second, third = drive.open(*[1000] * 3, now_ms=0)
@@ -160,7 +160,7 @@ class TestNumbers:
         assert outcomes == [Undecodable(), SessionOpened("1-s", 1000, 1)]
         assert drive.resolved(seq=1) == Undecodable()
 
-    def test_a_hang_up_that_overtakes_its_request_is_remembered(self) -> None:
+    def test_an_abandon_that_overtakes_its_request_is_remembered(self) -> None:
         """A request that arrives after its Abandon is not executed."""
         drive = Drive()
         (session,) = drive.open(1000)
@@ -169,7 +169,7 @@ class TestNumbers:
         assert drive.repeat([2], AcquireLock(session, "door")) == [Withdrawn()]
         assert drive.machine.counts().locks == 0
 
-    def test_abandoning_what_cannot_have_been_asked_changes_nothing(self) -> None:
+    def test_abandoning_an_impossible_request_changes_nothing(self) -> None:
         """Abandon has no effect on later or acknowledged requests."""
         drive = Drive()
         (session,) = drive.open(1000)

@@ -289,7 +289,7 @@ class TestSessions:
         ]
 
 
-class TestPictures:
+class TestViews:
     def test_show_holders_and_waiters(self) -> None:
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a, 3), now_ms=10)

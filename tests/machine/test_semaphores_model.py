@@ -71,7 +71,7 @@ class SemaphoreStroll(Stroll):
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_semaphores_answer_as_the_model_does(number: int, seed: int) -> None:
+def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, views and deadlines equal those of the model."""
     walk, machine, model = (
         SemaphoreStroll(walk_rng(seed, number)),
@@ -91,9 +91,7 @@ def test_semaphores_answer_as_the_model_does(number: int, seed: int) -> None:
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_semaphores_from_a_snapshot_go_on_as_the_ones_it_was_taken_of(
-    number: int, seed: int
-) -> None:
+def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
     check_snapshots(SemaphoreStroll(walk_rng(seed, number)), LEVEL)
 
@@ -167,7 +165,7 @@ def test_a_grant_over_the_limit_would_be_seen() -> None:
         book.hear(replace(one, what="lost"))
 
 
-def test_a_walk_meets_what_it_should_meet() -> None:
+def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes of semaphores occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
@@ -191,7 +189,7 @@ def test_a_walk_meets_what_it_should_meet() -> None:
 
 
 @pytest.mark.parametrize("number", range(scaled(8)))
-def test_a_check_foretells_the_refusal(number: int, seed: int) -> None:
+def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """The check of a command predicts its refusal, and changes nothing."""
     machine = Machine(level=LEVEL)
     successes = {"SemaphoreSet", "SemaphoreDeleted", "UnitsGranted", "UnitsReleased"}

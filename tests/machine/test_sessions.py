@@ -71,7 +71,7 @@ def test_time_that_goes_back_changes_nothing() -> None:
     assert drive.machine.next_deadline_ms() == 1100
 
 
-def test_keepalive_of_many_says_who_is_gone() -> None:
+def test_keepalive_of_many_lists_the_ended_sessions() -> None:
     """Live sessions are renewed, the others listed, both in the order of the request."""
     drive = Drive()
     short, first, second = drive.open(50, 100, 200, now_ms=0)
@@ -179,7 +179,7 @@ def test_shows_what_a_session_owns() -> None:
     assert (named.name, bytes(named.meta), named.expires_in_ms) == ("worker 7", b"{}", 0)
 
 
-def test_a_renewal_says_that_what_the_session_holds_has_changed() -> None:
+def test_a_renewal_reports_changed_grants() -> None:
     """The revision changes with every grant, release and revocation, whoever caused it."""
     drive = Drive()
     holder, waiter, provider = drive.open(10_000, 10_000, 10_000)

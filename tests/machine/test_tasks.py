@@ -458,7 +458,7 @@ class TestWaiting:
         assert drive.machine.counts().pool_workers == 0
 
 
-class TestHandIn:
+class TestFinish:
     def test_finish_tasks(self) -> None:
         """Each with its own token."""
         drive = WallDrive()
@@ -738,7 +738,7 @@ class TestOverlap:
         assert (len(task.runs), task.skipped) == (2, 1)
 
 
-class TestByHand:
+class TestManualRuns:
     def test_run_a_task_manually(self) -> None:
         """The schedule does not change."""
         drive = scheduled(BUFFER)

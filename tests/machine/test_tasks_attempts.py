@@ -54,7 +54,7 @@ class TestFailures:
         again = drive.work(session).tasks[0]
         assert (again.attempt, again.failures) == (2, 1)
 
-    def test_a_release_without_an_error_is_no_failure(self) -> None:
+    def test_a_release_without_an_error_is_not_a_failure(self) -> None:
         """Nor is leaving the pool."""
         drive = WallDrive()
         (session,) = drive.open(1000)
@@ -177,7 +177,7 @@ class TestFailures:
 
 
 class TestOnly:
-    def test_each_worker_gets_what_it_can_do(self) -> None:
+    def test_each_worker_gets_the_tasks_that_it_accepts(self) -> None:
         """Two workers, two tasks, each can do one."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
@@ -185,7 +185,7 @@ class TestOnly:
         assert drive.ids(two, only=("b",)) == ["b"]
         assert drive.ids(one, only=("a",)) == ["a"]
 
-    def test_what_nobody_can_do_is_in_nobodys_share(self) -> None:
+    def test_tasks_that_no_worker_accepts_are_in_no_share(self) -> None:
         """Two workers share the ten tasks that they accept, regardless of other workers."""
         drive = WallDrive()
         one, two, other = drive.open(1000, 1000, 1000)
@@ -199,7 +199,7 @@ class TestOnly:
         assert drive.ids(other, only=("b1",)) == ["b1"]
         assert drive.task("b2").worker_count == 0
 
-    def test_beyond_its_share_it_gets_what_nobody_else_could_do(self) -> None:
+    def test_a_worker_exceeds_its_share_for_tasks_that_only_it_accepts(self) -> None:
         """A worker also gets the tasks that no other worker accepts."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
@@ -207,7 +207,7 @@ class TestOnly:
         drive.work(two, only=("a", "b"), limit=0)
         assert drive.ids(one) == ["a", "b", "c"]
 
-    def test_a_worker_waits_until_something_comes_that_it_can_do(self) -> None:
+    def test_a_worker_waits_for_a_task_that_it_accepts(self) -> None:
         """Tasks that it does not accept neither wake it nor keep it from being woken."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)

@@ -33,7 +33,7 @@ TAKE_AWAY = {
 
 @pytest.mark.parametrize("how", TAKE_AWAY)
 class TestTakenAway:
-    def test_its_holder_is_told(self, how: str) -> None:
+    def test_its_holder_is_notified(self, how: str) -> None:
         """Its session shows it at once, and so does its next request for work."""
         drive = WallDrive()
         (session,) = drive.open(1000)
@@ -90,7 +90,7 @@ class TestStopping:
         assert drive.one(FinishTasks(session, "p", (b,))) == late
         assert drive.one(FinishTasks(session, "p", (b,))) == PoolNotFound("p")
 
-    def test_who_waits_for_it_gets_it_then(self) -> None:
+    def test_a_waiting_worker_gets_it_immediately(self) -> None:
         """In the same step."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)

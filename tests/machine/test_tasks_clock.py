@@ -48,7 +48,7 @@ def minutely(wall_ms: int = NOW) -> Cluster:
 
 class TestWrongClocks:
     @pytest.mark.parametrize("ahead_ms", [2 * 60_000, HOUR, YEAR])
-    def test_ahead_for_seconds_it_costs_no_later_run(self, ahead_ms: int) -> None:
+    def test_a_clock_that_is_briefly_ahead_loses_no_later_run(self, ahead_ms: int) -> None:
         """Under the same leader or another one."""
         cluster = minutely()
         at_ms = cluster.wall_ms + 1_000
@@ -58,7 +58,7 @@ class TestWrongClocks:
         assert cluster.task().fired >= fired + 9
 
     @pytest.mark.parametrize("behind_ms", [2 * 60_000, HOUR, YEAR])
-    def test_behind_for_seconds_it_runs_nothing_twice(self, behind_ms: int) -> None:
+    def test_a_clock_that_is_set_back_runs_nothing_twice(self, behind_ms: int) -> None:
         """Slots that ran before the clock was set back do not run again."""
         cluster = minutely()
         at_ms = cluster.wall_ms + 1_000
@@ -67,7 +67,7 @@ class TestWrongClocks:
         cluster.pass_time(at_ms + 3_000, 60)
         assert cluster.task().fired == 3
 
-    def test_a_clock_that_is_set_right_after_long_goes_on(self) -> None:
+    def test_schedules_continue_after_a_late_correction_of_the_clock(self) -> None:
         """It was an hour ahead all the time."""
         cluster = minutely(NOW + HOUR)
         cluster.pass_time(NOW + 3 * 60_000, 5 * 60)
@@ -112,7 +112,7 @@ class TestWrongClocks:
         (wanted,) = cluster.machine.tasks.wanting()
         assert wanted.after_ms == NOW
 
-    def test_what_a_wrong_clock_has_worked_out_is_void_once_it_is_right(self) -> None:
+    def test_a_slot_from_a_wrong_clock_is_discarded_after_the_correction(self) -> None:
         """The slot was computed by an earlier leader, or the clock was set back since."""
         cluster = Cluster()
         cluster.wall_ms = NOW
@@ -122,7 +122,7 @@ class TestWrongClocks:
         (again,) = cluster.machine.tasks.wanting()
         assert (again.after_ms, again.revision > wanted.revision) == (NOW, True)
 
-    def test_a_schedule_that_seemed_over_goes_on(self) -> None:
+    def test_a_schedule_that_seemed_finished_continues(self) -> None:
         """By the wrong clock, the schedule had no further slot."""
         drive = WallDrive()
         drive.wall_ms = NOW + YEAR
@@ -132,7 +132,7 @@ class TestWrongClocks:
         assert (drive.task().state, len(drive.machine.tasks.wanting())) == ("scheduled", 1)
 
 
-class TestOddMoments:
+class TestChangesAndPauses:
     def test_another_schedule_during_the_jitter_loses_no_run(self) -> None:
         """The slot had come, and only waited for its jitter."""
         drive = WallDrive()
@@ -144,7 +144,7 @@ class TestOddMoments:
         assert [run.slot_ms for run in drive.task().runs] == [2_000]
         assert drive.machine.tasks.wanting()[0].after_ms == 2_100
 
-    def test_nor_does_a_pause(self) -> None:
+    def test_a_pause_during_the_jitter_loses_no_run(self) -> None:
         """It is assigned when the schedule is resumed."""
         drive = WallDrive()
         (session,) = drive.open(10**6)
@@ -167,7 +167,7 @@ class TestOddMoments:
         drive.one(PauseTask("p", "a", False))
         assert drive.ids(session) == ["a"]
 
-    def test_nor_what_its_worker_hands_back_or_a_buffered_slot(self) -> None:
+    def test_a_paused_task_withholds_released_runs_and_buffered_slots(self) -> None:
         """Except for manual runs."""
         drive = scheduled(BUFFER)
         (session,) = drive.open(10**6)

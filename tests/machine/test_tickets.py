@@ -397,7 +397,7 @@ class TestSessions:
         assert told == [SessionExpired(b), claimed("t", c, 6, c)]
 
 
-class TestPictures:
+class TestViews:
     def test_shows_tickets_claims_and_waiters(self) -> None:
         """In order of first issue, and of arrival."""
         drive, provider, (a, b, *_) = lab("t", "s")

@@ -158,7 +158,7 @@ class Book:
                 assert self.claimed.pop(key) == whose
 
 
-def test_the_book_detects_errors() -> None:
+def test_the_checker_detects_errors() -> None:
     """A second claimant, and a claim on an unknown ticket."""
     issued = Event("issued", "ticket", "seats", "1-s", 1, (("ticket", "a"),))
     granted = replace(issued, what="granted", session="2-s", token=2)

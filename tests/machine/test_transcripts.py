@@ -10,7 +10,7 @@ PATHS = sorted(FOLDER.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
-def test_the_machine_says_what_the_transcript_says(path: object) -> None:
+def test_the_outcomes_match_the_transcript(path: object) -> None:
     """Otherwise `python -m tests.machine.transcripts --write`, and read the difference."""
     text = (FOLDER / str(path)).read_text()
     assert replay(text) == text

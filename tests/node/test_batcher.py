@@ -147,7 +147,7 @@ def test_acknowledgements_outlast_a_partial_entry() -> None:
     assert [(g.origin, g.ack) for g in sealed(batcher)[0].groups] == [(B, 8)]
 
 
-def test_two_lives_of_a_node_are_two_origins() -> None:
+def test_two_boots_of_a_node_are_two_origins() -> None:
     """Their request numbers are independent."""
     batcher = Batcher()
     batcher.add(Origin("a", 1), 9, request(9))

@@ -23,7 +23,7 @@ def test_a_leader_moves_cluster_time_from_where_the_log_left_it() -> None:
     assert [cluster.now_ms(at) for at in (500.0, 500.25, 503.0)] == [7_000, 7_250, 10_000]
 
 
-def test_cluster_time_stands_still_while_nobody_leads() -> None:
+def test_cluster_time_stands_still_without_a_leader() -> None:
     """An election does not shorten any session."""
     cluster = ClusterClock()
     cluster.lead(500.0, 7_000)
@@ -62,7 +62,7 @@ def test_time_never_falls_over_any_chain_of_leaders(rng: random.Random) -> None:
         assert sealed <= now * 1000
 
 
-def test_a_followers_guess_goes_on_for_a_moment_only() -> None:
+def test_a_follower_extrapolates_the_time_only_briefly() -> None:
     """It is only used to show remaining times, so a follower without messages must not run ahead."""
     cluster = ClusterClock()
     cluster.see(10.0, 5_000)
@@ -111,14 +111,14 @@ class TestWallClock:
         """Unknown clocks count as equal to the node's own."""
         assert self.seen(peers, *skews_ms).now_ms() == shown_ms
 
-    def test_nodes_of_an_older_version_say_nothing(self) -> None:
+    def test_nodes_of_an_older_version_report_no_wall_time(self) -> None:
         """Even if most nodes report nothing, the wall clock is not 1970."""
         wall = self.seen(2)
         wall.hear("n0", 0)
         wall.hear("n1", 0)
         assert (wall.now_ms(), wall.skews_ms()) == (100_000, {})
 
-    def test_a_late_message_is_no_late_clock(self) -> None:
+    def test_a_delayed_message_does_not_indicate_a_late_clock(self) -> None:
         """The earliest of the last reports counts; after some time, a clock may be set back."""
         wall = self.seen(1, 0)
         wall.hear("n0", 100_000 - 5_000)

@@ -98,7 +98,7 @@ class TestSources:
         assert load({"data": "here"}, {}, file=file).data == Path("here")
 
 
-class TestMistakes:
+class TestErrorMessages:
     """A message contains the setting, its source and a solution, and all problems are reported at
     once.
     """
@@ -236,7 +236,7 @@ class TestRoomKeys:
 
     OLD, NEW = "an old key of 16+", "a new key of 16+"
 
-    def test_the_first_signs_and_all_are_believed(self, tmp_path: Path) -> None:
+    def test_the_first_key_signs_and_all_keys_verify(self, tmp_path: Path) -> None:
         """A list in the file, separated by commas in the environment, and no flag."""
         file = write(tmp_path, f'room_keys = ["{self.NEW}", "{self.OLD}"]')
         file.chmod(0o600)
@@ -246,7 +246,7 @@ class TestRoomKeys:
         assert load(LEAST, environ).room_keys == (self.NEW, self.OLD)
         assert load(LEAST | {"room_keys": self.OLD}, {}).room_keys == ()
 
-    def test_a_file_that_everybody_may_read_is_warned_of(self, tmp_path: Path) -> None:
+    def test_a_world_readable_file_causes_a_warning(self, tmp_path: Path) -> None:
         """The warning contains the names of the settings."""
         file = write(tmp_path, f'room_keys = ["{self.NEW}"]\nsecret = "{SECRET}"')
         file.chmod(0o644)
@@ -271,7 +271,7 @@ class TestRoomKeys:
         assert said in text
         assert self.OLD not in text
 
-    def test_what_is_no_list_of_keys_is_refused(self, tmp_path: Path) -> None:
+    def test_an_invalid_list_of_keys_is_refused(self, tmp_path: Path) -> None:
         """For example numbers."""
         for text in ("room_keys = 5", "room_keys = [5]"):
             with pytest.raises(ConfigError, match="is not a list of keys"):
@@ -371,7 +371,7 @@ class TestParsers:
         assert config.parse_duration_ms(raw) == value_ms
 
     @pytest.mark.parametrize("raw", ["5 parsecs", "", "P", "PT", "P1DT", "1y", "1h 30m", "9" * 40])
-    def test_other_texts_are_no_durations(self, raw: str) -> None:
+    def test_invalid_durations_are_refused(self, raw: str) -> None:
         """Years, blanks and half an ISO duration are refused."""
         with pytest.raises(ValueError, match="is not a duration"):
             config.parse_duration_ms(raw)

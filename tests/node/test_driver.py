@@ -46,7 +46,7 @@ async def test_three_drivers_elect_a_leader_and_each_answers() -> None:
         assert three.fatal == []
 
 
-async def test_another_leader_takes_over_and_answers_what_was_under_way() -> None:
+async def test_a_new_leader_answers_the_requests_in_progress() -> None:
     """The leader stops without notice; a request at a follower is answered once."""
     async with trio() as three:
         leader = three.leader
@@ -154,7 +154,7 @@ async def test_of_two_copies_of_a_data_folder_one_is_refused(tmp_path: Path) -> 
     assert three.fatal == []
 
 
-async def test_a_fatal_error_ends_rounds_once_and_nothing_more_is_said() -> None:
+async def test_a_fatal_error_stops_all_rounds_and_messages() -> None:
     """The memory of this node may contain data that is not on disk; the other nodes continue."""
     async with trio() as three:
         leader = three.leader
@@ -182,7 +182,7 @@ async def test_a_fatal_error_ends_rounds_once_and_nothing_more_is_said() -> None
         await three.session(others[0])
 
 
-async def test_draining_a_leader_hands_over_first_and_answers_everybody() -> None:
+async def test_draining_a_leader_hands_over_first_and_answers_all_requests() -> None:
     """When `drain` returns, another node is leader, and the requests in progress are answered."""
     async with trio() as three:
         leader = three.leader
@@ -237,7 +237,7 @@ async def test_draining_a_follower_or_an_idle_node_ends_at_once() -> None:
         assert three.leader == leader
 
 
-async def test_draining_gives_up_what_nobody_answers() -> None:
+async def test_draining_gives_up_on_unanswered_requests() -> None:
     """Without a majority, the time limit ends it."""
     async with trio() as three:
         leader = three.leader
@@ -309,7 +309,7 @@ async def test_stopping_twice_answers_once() -> None:
         assert driver.node.counters.rounds == rounds
 
 
-async def test_an_address_in_use_is_told_at_the_start() -> None:
+async def test_an_address_in_use_is_reported_at_startup() -> None:
     """No file or socket remains open."""
     three = Trio()
     with three.take("a") as taken:
@@ -336,7 +336,7 @@ async def test_many_wakes_are_one_round() -> None:
     await three.close()
 
 
-def test_what_may_be_on_its_way_fits_where_it_waits() -> None:
+def test_the_data_in_flight_fits_into_the_queues() -> None:
     """Otherwise, normal load would break a connection, and also the next one."""
     node, engine = NodeSettings(node="a", peers=()), EngineSettings()
     appends = engine.append_window_bytes + engine.append_bytes_max + engine.payload_bytes_max

@@ -52,7 +52,7 @@ def sessions_of(nodes: Nodes, name: str) -> int:
 
 
 @pytest.mark.parametrize("asked", ["a", "b", "c"])
-def test_any_node_answers_and_has_applied_what_it_answers(make: Make, asked: str) -> None:
+def test_a_node_applies_a_request_before_it_responds(make: Make, asked: str) -> None:
     """A client that stays on one node reads its own writes."""
     nodes = make()
     nodes.elect("a")
@@ -63,7 +63,7 @@ def test_any_node_answers_and_has_applied_what_it_answers(make: Make, asked: str
     assert nodes[asked].machine.sessions.get(outcome.session) is not None
 
 
-def test_a_follower_forwards_one_way_and_nobody_answers_it(make: Make) -> None:
+def test_a_forwarded_request_gets_no_response_from_the_leader(make: Make) -> None:
     """The node that received the request responds when it applies the entry."""
     nodes = make()
     nodes.elect("a")
@@ -172,7 +172,7 @@ def test_an_election_takes_a_few_message_times_once_it_is_asked_for(make: Make) 
     assert nodes.steps - began <= 6
 
 
-def test_listeners_hear_of_every_round_that_applied_something(make: Make) -> None:
+def test_listeners_are_notified_of_every_round_that_applied_entries(make: Make) -> None:
     """Once per round, on every node, until they are cancelled; also after a snapshot."""
     nodes = make()
     nodes.elect()
@@ -355,7 +355,7 @@ def test_nothing_that_carries_a_term_leaves_before_the_term_is_durable(make: Mak
 # ---- definite and indefinite refusals -------------------------------------------------------
 
 
-def test_a_node_with_too_much_under_way_takes_nothing_more(make: Make) -> None:
+def test_a_node_with_too_many_requests_refuses_more(make: Make) -> None:
     """Overloaded, definite: it certainly does not happen."""
     nodes = make(pending_max=3)
     nodes.elect("a")
@@ -370,9 +370,7 @@ def test_a_node_with_too_much_under_way_takes_nothing_more(make: Make) -> None:
 
 
 @pytest.mark.parametrize("asked", ["a", "b"])
-def test_a_leader_with_a_full_queue_refuses_and_what_it_refused_did_not_happen(
-    make: Make, asked: str
-) -> None:
+def test_a_full_queue_of_the_leader_is_a_definite_refusal(make: Make, asked: str) -> None:
     """At the leader and at a follower: Overloaded, definite for the first attempt."""
     nodes = make(queue_requests_max=4)
     nodes.elect("a")
@@ -451,7 +449,7 @@ def test_a_refusal_of_a_repeat_is_indefinite(make: Make) -> None:
     assert not ask.error.definite
 
 
-def test_a_refusal_meant_for_a_former_life_is_ignored(make: Make) -> None:
+def test_a_refusal_for_an_earlier_boot_is_ignored(make: Make) -> None:
     """Request numbers start again with every start."""
     nodes = make()
     nodes.elect("a")
@@ -463,7 +461,7 @@ def test_a_refusal_meant_for_a_former_life_is_ignored(make: Make) -> None:
     assert isinstance(nodes.answer(ask), SessionOpened)
 
 
-def test_without_a_leader_what_was_never_sent_surely_did_not_happen(make: Make) -> None:
+def test_without_a_leader_an_unsent_request_fails_definitely(make: Make) -> None:
     """NoLeader, definite, after a short wait."""
     nodes = make()
     nodes.elect("a")
@@ -481,7 +479,7 @@ def test_without_a_leader_what_was_never_sent_surely_did_not_happen(make: Make) 
     assert sessions_of(nodes, "b") == 0
 
 
-def test_a_write_where_nobody_led_for_long_is_refused_at_once(make: Make) -> None:
+def test_a_write_is_refused_at_once_after_a_long_time_without_a_leader(make: Make) -> None:
     """Like a read, because another node may have a leader."""
     nodes = make()
     nodes.elect("a")
@@ -492,7 +490,7 @@ def test_a_write_where_nobody_led_for_long_is_refused_at_once(make: Make) -> Non
     assert isinstance(ask.error, errors.NoLeader) and ask.error.definite
 
 
-def test_without_a_leader_what_was_sent_may_have_happened(make: Make) -> None:
+def test_without_a_leader_a_sent_request_has_an_unknown_outcome(make: Make) -> None:
     """NoLeader, indefinite: the former leader may have received it."""
     nodes = make()
     nodes.elect("a")
@@ -641,7 +639,7 @@ def test_hanging_up_a_parked_request_frees_its_place(make: Make) -> None:
     assert nodes["b"].in_progress == nodes["b"].parked == 0
 
 
-def test_hanging_up_before_anything_was_sent_means_it_never_happens(make: Make) -> None:
+def test_a_request_abandoned_before_it_was_sent_is_never_executed(make: Make) -> None:
     """Nothing remains."""
     nodes = make()
     nodes.elect("a")
@@ -652,7 +650,7 @@ def test_hanging_up_before_anything_was_sent_means_it_never_happens(make: Make) 
     assert (ask.replies, nodes["b"].in_progress) == ([], 0)
 
 
-def test_hanging_up_on_the_way_frees_the_place_as_soon_as_there_is_one(make: Make) -> None:
+def test_a_request_abandoned_in_flight_leaves_its_queue(make: Make) -> None:
     """The request was sent, but not applied yet."""
     nodes = make()
     nodes.elect("a")
@@ -666,7 +664,7 @@ def test_hanging_up_on_the_way_frees_the_place_as_soon_as_there_is_one(make: Mak
     assert (ask.replies, nodes["b"].in_progress) == ([], 0)
 
 
-def test_hanging_up_twice_or_on_a_stranger_does_nothing(make: Make) -> None:
+def test_abandoning_twice_or_an_unknown_request_does_nothing(make: Make) -> None:
     """Handles may be outdated."""
     nodes = make()
     _, ask, _ = holder_and_waiter(nodes)
@@ -708,7 +706,7 @@ def test_a_wait_that_is_over_for_its_node_is_over_for_the_machine(make: Make) ->
     assert nodes["b"].in_progress == 0
 
 
-def test_the_places_of_a_former_life_are_freed_by_the_next(make: Make) -> None:
+def test_a_restart_removes_the_queue_entries_of_the_earlier_boot(make: Make) -> None:
     """A restarted node has no waits, and reports this before any client sends a request."""
     nodes = make()
     _, _, second = holder_and_waiter(nodes)
@@ -719,7 +717,7 @@ def test_the_places_of_a_former_life_are_freed_by_the_next(make: Make) -> None:
     nodes.until(lambda: nodes.waiters("a", "orders") == [])
 
 
-def test_a_late_request_of_a_former_life_is_void(make: Make) -> None:
+def test_a_late_request_of_an_earlier_boot_is_ignored(make: Make) -> None:
     """It has no client any more, so it must not take effect."""
     nodes = make()
     nodes.elect("a")
@@ -832,7 +830,7 @@ def test_a_request_queued_while_its_node_was_cut_off_is_parked_by_the_snapshot(m
     assert isinstance(nodes.answer(ask), LockGranted)
 
 
-def test_a_place_found_in_a_snapshot_that_nobody_waits_for_is_freed(make: Make) -> None:
+def test_an_abandoned_queue_entry_in_a_snapshot_is_removed(make: Make) -> None:
     """The request was abandoned while its node was disconnected, but queued anyway."""
     nodes = make(engine=SMALL)
     nodes.elect("a")
@@ -993,7 +991,7 @@ def test_a_read_asked_of_a_lost_leader_is_answered_by_the_next(make: Make) -> No
     assert isinstance(read.replies[0], RequestAnswered)
 
 
-def test_an_answer_to_a_question_of_a_former_life_is_no_answer(make: Make) -> None:
+def test_a_read_confirmation_for_an_earlier_boot_is_ignored(make: Make) -> None:
     """It contains an index from before the restart, so later writes would be missing."""
     nodes = make()
     nodes.elect("a")
@@ -1073,7 +1071,7 @@ def test_no_change_of_leader_ends_a_session_early(make: Make, seed: int) -> None
     assert nodes.now() - began >= 5.99
 
 
-def test_no_time_passes_for_a_lease_while_nobody_leads(make: Make) -> None:
+def test_no_time_passes_for_a_lease_without_a_leader(make: Make) -> None:
     """Also on the clock of a former leader that becomes leader again."""
     nodes = make()
     nodes.elect("a")
@@ -1146,7 +1144,7 @@ def test_no_lease_ends_by_a_time_in_which_the_leader_stood_still(make: Make) -> 
     nodes.until(lambda: sessions_of(nodes, "b") == 0)
 
 
-def test_a_deposed_leader_seals_nothing_of_what_it_had_queued(make: Make) -> None:
+def test_a_deposed_leader_drops_its_queued_requests(make: Make) -> None:
     """Every node sends its unresolved requests to the next leader itself."""
     nodes = make()
     leader = nodes.elect("a")
@@ -1180,7 +1178,7 @@ def test_a_keepalive_moves_the_deadline(make: Make) -> None:
     assert nodes.answer(nodes.submit("c", KeepAlive(session))) == SessionExpired(session)
 
 
-def test_cluster_time_is_told_to_followers(make: Make) -> None:
+def test_cluster_time_is_sent_to_followers(make: Make) -> None:
     """Remaining times on a follower are close to those on the leader, and never far ahead."""
     nodes = make()
     nodes.elect("a")
@@ -1191,7 +1189,7 @@ def test_cluster_time_is_told_to_followers(make: Make) -> None:
     assert times[0] >= 3_000
 
 
-def test_a_round_says_when_the_next_one_is_due(make: Make) -> None:
+def test_a_round_returns_when_the_next_one_is_due(make: Make) -> None:
     """Immediately if requests are queued, at the next deadline, and for the next heartbeat."""
     nodes = make()
     leader = nodes.elect("a")
@@ -1211,7 +1209,7 @@ def test_a_round_says_when_the_next_one_is_due(make: Make) -> None:
 
 
 @pytest.mark.parametrize("asked", ["a", "b", "c"])
-def test_leadership_moves_to_whom_it_is_asked_for(make: Make, asked: str) -> None:
+def test_leadership_moves_to_the_requested_node(make: Make, asked: str) -> None:
     """At any node; the reply is sent when the new leader is known."""
     nodes = make()
     nodes.elect("a")
@@ -1256,7 +1254,7 @@ def test_a_transfer_without_a_candidate_is_refused(make: Make) -> None:
     assert nodes.leader == "a"
 
 
-def test_a_transfer_while_nobody_leads_fails_at_once(make: Make) -> None:
+def test_a_transfer_without_a_leader_fails_at_once(make: Make) -> None:
     """There is no leadership to transfer."""
     nodes = make()
     done = Ask("b")
@@ -1276,7 +1274,7 @@ def test_a_transfer_whose_answer_is_lost_ends_in_time(make: Make) -> None:
     assert not done.error.definite
 
 
-def test_the_status_names_everybody_and_who_is_out_of_reach(make: Make) -> None:
+def test_the_status_lists_all_members_and_their_reachability(make: Make) -> None:
     """According to this node."""
     nodes = make()
     nodes.elect("a")
@@ -1449,7 +1447,7 @@ def test_a_node_that_waits_for_its_disk_neither_leads_nor_serves(make: Make) -> 
     assert follower.status().ready
 
 
-def test_a_draining_node_takes_nothing_new_and_answers_what_it_has(make: Make) -> None:
+def test_a_draining_node_refuses_new_requests_and_answers_the_others(make: Make) -> None:
     """ShuttingDown is definite."""
     nodes = make()
     nodes.elect("a")
@@ -1520,7 +1518,7 @@ def test_a_node_that_drains_without_a_leader_gives_its_waits_up_in_time(make: Ma
     assert isinstance(parked.error, errors.ShuttingDown) and not parked.error.definite
 
 
-def test_closing_answers_everybody_who_waits(make: Make) -> None:
+def test_closing_answers_all_waiting_requests(make: Make) -> None:
     """Writes may have happened, reads did not; there is one reply for each."""
     nodes = make()
     _, parked, _ = holder_and_waiter(nodes)
@@ -1539,7 +1537,7 @@ def test_closing_answers_everybody_who_waits(make: Make) -> None:
     nodes["b"].close()
 
 
-def test_a_frame_that_says_nothing_is_counted_and_ignored(make: Make) -> None:
+def test_an_invalid_frame_is_counted_and_ignored(make: Make) -> None:
     """A peer with another version must not stop this node."""
     nodes = make()
     nodes.elect("a")
@@ -1570,7 +1568,7 @@ def test_a_leader_is_not_given_more_than_it_answers(make: Make) -> None:
     assert nodes["a"].machine.counts().jobs == 50
 
 
-def test_a_request_that_never_left_its_node_surely_did_not_happen(make: Make) -> None:
+def test_a_request_that_never_left_its_node_fails_definitely(make: Make) -> None:
     """The leader is known, but does not respond: Timeout for the requests it has received,
     Overloaded for the others.
     """
@@ -1598,7 +1596,7 @@ def test_frames_that_come_while_the_disk_is_slow_take_bounded_memory(make: Make)
     nodes.until(nodes.is_level)
 
 
-def test_an_entry_that_is_no_batch_stops_the_process(make: Make) -> None:
+def test_an_invalid_entry_stops_the_process(make: Make) -> None:
     """No correct leader wrote it, so continuing could lead to different states."""
     nodes = make()
     leader = nodes.elect("a")
@@ -1620,7 +1618,7 @@ def test_an_entry_that_is_no_batch_stops_the_process(make: Make) -> None:
         nodes.run(0.02)
 
 
-def test_a_body_that_is_no_command_is_refused_by_all_alike(make: Make) -> None:
+def test_an_invalid_command_is_refused_by_all_nodes(make: Make) -> None:
     """No command can stop a node."""
     nodes = make()
     nodes.elect("a")
@@ -1654,7 +1652,7 @@ def test_a_single_node_serves_everything(make: Make) -> None:
     assert nodes.answer(nodes.submit("a", CloseSession("nobody"))) == SessionNotFound("nobody")
 
 
-def test_the_machine_says_queued_for_a_request_that_waits(make: Make) -> None:
+def test_the_outcome_of_a_waiting_request_is_queued(make: Make) -> None:
     """Every node can identify the request by its id in the cluster."""
     nodes = make()
     _, ask, _ = holder_and_waiter(nodes)

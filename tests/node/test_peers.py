@@ -16,7 +16,7 @@ def seen(peers: Peers, now: float, *, leader: str | None = None) -> NodeStatus:
     return peers.statuses(now, leader=leader, commit_index=9, skews_ms={"b": 5}, differing=())[0]
 
 
-def test_a_peer_is_reachable_while_it_is_connected_and_was_heard_of_late() -> None:
+def test_a_peer_is_reachable_while_it_is_connected_and_sends_messages() -> None:
     """Both are required, because a connection to a process that hangs remains open for a while."""
     peers = Peers(["b"], fresh_for=1.0)
     assert (seen(peers, 0.0).state, seen(peers, 0.0).last_heard_ms) == ("unreachable", None)
@@ -31,7 +31,7 @@ def test_a_peer_is_reachable_while_it_is_connected_and_was_heard_of_late() -> No
     assert (seen(peers, 5.0).state, peers.connected) == ("unreachable", [])
 
 
-def test_who_leads_is_what_we_know_and_not_what_a_peer_says() -> None:
+def test_the_leader_is_not_taken_from_the_status_of_a_peer() -> None:
     """A former leader may not know yet that it has been replaced."""
     peers = Peers(["b"], fresh_for=1.0)
     peers.connect("b")

@@ -105,7 +105,7 @@ def test_internal_commands_take_no_room_from_clients() -> None:
     assert (pending.internal, pending.is_full) == (0, True)
 
 
-def test_what_must_reach_a_leader_is_listed_in_order_without_the_parked() -> None:
+def test_unresolved_requests_are_listed_in_order_without_parked_ones() -> None:
     """Requests may be answered during the iteration."""
     pending = Pending(limit=9)
     seqs = [take(pending) for _ in range(5)]
@@ -118,7 +118,7 @@ def test_what_must_reach_a_leader_is_listed_in_order_without_the_parked() -> Non
     assert [seq for seq, _ in pending.items()] == [seqs[1]]
 
 
-def test_what_the_leader_was_given_is_counted_until_it_is_answered() -> None:
+def test_sent_requests_are_counted_until_they_are_answered() -> None:
     """Each is counted once, however often it is sent; parked requests and those of a former leader
     do not count.
     """

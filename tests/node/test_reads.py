@@ -27,7 +27,7 @@ def test_a_read_is_served_once_its_position_is_applied() -> None:
     assert not reads.has_confirmed
 
 
-def test_who_does_not_lead_confirms_nothing() -> None:
+def test_a_follower_confirms_no_reads() -> None:
     """The read is new again, so that another node is asked."""
     reads = Reads()
     told = taken(reads)
@@ -51,7 +51,7 @@ def test_a_lost_question_is_sent_again_by_its_own_age() -> None:
     assert not reads.has_new
 
 
-def test_a_late_read_is_told_wherever_it_stands() -> None:
+def test_a_read_times_out_in_every_state() -> None:
     """In every state; a read changes nothing, so the error is definite."""
     reads = Reads()
     confirmed = taken(reads, deadline=1.0)
@@ -66,7 +66,7 @@ def test_a_late_read_is_told_wherever_it_stands() -> None:
         assert isinstance(reply, RequestFailed) and reply.error.definite
 
 
-def test_without_a_leader_all_hear_why() -> None:
+def test_without_a_leader_all_reads_get_the_error() -> None:
     """All reads get the error passed by the node."""
     reads = Reads()
     told = taken(reads)
@@ -75,7 +75,7 @@ def test_without_a_leader_all_hear_why() -> None:
     assert told == [RequestFailed(error)]
 
 
-def test_closing_tells_everybody() -> None:
+def test_closing_fails_all_reads() -> None:
     """No read remains when the node has stopped."""
     reads = Reads()
     first = taken(reads)

@@ -177,7 +177,7 @@ class TestCron:
         assert following(cron("0 0 1 1 *"), WALL_MS_MAX - DAY, 0).slot_ms is None
 
     @given(st.integers(ms("2026-01-01T00:00:00Z"), ms("2027-01-01T00:00:00Z")))
-    def test_slots_rise_whatever_the_zone_does(self, after_ms: int) -> None:
+    def test_slots_increase_in_every_time_zone(self, after_ms: int) -> None:
         """Each slot is after the given time, also when clocks change."""
         for text in ("*/20 * * * *", "30 2 * * *", "15,45 1-3 * * *"):
             found = [after_ms]

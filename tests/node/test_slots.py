@@ -93,7 +93,7 @@ def test_a_worker_is_given_the_slot_and_the_next_one_comes(make: Make) -> None:
     assert task(nodes, "c").fired == 3
 
 
-def test_the_next_leader_goes_on_and_no_slot_fires_twice(make: Make) -> None:
+def test_the_next_leader_continues_and_no_slot_fires_twice(make: Make) -> None:
     """Requests for slots that a former leader did not process are processed again."""
     nodes = make()
     nodes.elect("a")
@@ -106,7 +106,7 @@ def test_the_next_leader_goes_on_and_no_slot_fires_twice(make: Make) -> None:
     assert task(nodes, "b").missed == 0
 
 
-def test_slots_nobody_was_there_for_are_missed_in_one_step(make: Make) -> None:
+def test_slots_during_downtime_are_missed_in_one_step(make: Make) -> None:
     """A cluster that was stopped runs the slots within the catch-up window, and counts the others."""
     nodes = make()
     nodes.elect("a")
@@ -126,7 +126,7 @@ def test_slots_nobody_was_there_for_are_missed_in_one_step(make: Make) -> None:
     assert found[0] % 1_000 == 0
 
 
-def test_a_paused_task_does_not_wake_anybody(make: Make) -> None:
+def test_a_paused_task_has_no_slot(make: Make) -> None:
     """It has no slot until it is resumed."""
     nodes = make()
     leader = nodes.elect("a")
@@ -196,7 +196,7 @@ def test_a_leader_whose_clock_is_wrong_costs_nothing(make: Make, ahead_ms: int) 
 
 @pytest.mark.parametrize("ahead_ms", [3_600_000, 366 * 86_400_000, -3_600_000])
 @pytest.mark.parametrize("changes_leader", [False, True])
-def test_where_all_clocks_were_wrong_schedules_go_on_when_they_are_right(
+def test_schedules_continue_after_all_clocks_are_corrected(
     make: Make, ahead_ms: int, changes_leader: bool
 ) -> None:
     """The runs during that time are lost, but not those of the whole difference."""

@@ -53,7 +53,7 @@ def finish_first(nodes: Nodes) -> None:
     assert states(nodes) == ["accepted"]
 
 
-def test_a_turn_accepted_for_a_client_that_hung_up_on_the_way_is_taken_back(make: Make) -> None:
+def test_a_turn_accepted_for_a_disconnected_client_is_returned(make: Make) -> None:
     """The request had been sent, but its client did not receive the response."""
     nodes = with_fifo(make)
     ask = wait(nodes, "b", "one")
@@ -67,7 +67,7 @@ def test_a_turn_accepted_for_a_client_that_hung_up_on_the_way_is_taken_back(make
     assert states(nodes)[0] == "accepted"
 
 
-def test_a_turn_that_crossed_the_hang_up_of_a_waiter_is_taken_back(make: Make) -> None:
+def test_a_turn_that_arrives_after_the_disconnect_is_returned(make: Make) -> None:
     """The node received the turn after it had abandoned the request."""
     nodes, (ask,) = waiting_on_the_second(make, "b")
     nodes.isolate("b")
@@ -79,7 +79,7 @@ def test_a_turn_that_crossed_the_hang_up_of_a_waiter_is_taken_back(make: Make) -
     assert nodes["b"].in_progress == 0
 
 
-def test_a_turn_that_came_within_a_snapshot_after_the_hang_up_is_taken_back(make: Make) -> None:
+def test_a_turn_that_arrives_in_a_snapshot_after_the_disconnect_is_returned(make: Make) -> None:
     """The node never receives the entry, but finds the outcome in the state."""
     nodes, (ask,) = waiting_on_the_second(make, "b")
     nodes.isolate("b")
@@ -93,7 +93,7 @@ def test_a_turn_that_came_within_a_snapshot_after_the_hang_up_is_taken_back(make
     nodes.until(lambda: nodes["b"].in_progress == 0)
 
 
-def test_a_turn_is_never_taken_from_another_who_heard_of_it(make: Make) -> None:
+def test_a_turn_that_another_client_received_is_kept(make: Make) -> None:
     """Two clients wait for one ticket and one disconnects: the other keeps the turn."""
     nodes, (gone, there) = waiting_on_the_second(make, "b", "c")
     nodes.isolate("b")
@@ -138,7 +138,7 @@ def test_most_outcomes_need_no_undoing() -> None:
     assert undo(TurnAccepted("q", "t", 7)) == (ReturnTurn("q", "t", 7),)
 
 
-def test_what_a_batch_gave_is_undone_one_by_one() -> None:
+def test_the_grants_of_a_batch_are_undone_one_by_one() -> None:
     """In the order of the batch."""
     batched = Batched((TurnAccepted("q", "t", 7), Withdrawn(), TurnAccepted("p", "s", 8)))
     assert undo(batched) == (ReturnTurn("q", "t", 7), ReturnTurn("p", "s", 8))

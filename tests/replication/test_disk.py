@@ -13,7 +13,7 @@ import pytest
 from coterie.replication.disk import RESERVE_STEP_BYTES, Disk, DiskFailed, DiskLocked, OsDisk
 
 
-def test_what_is_appended_is_read_back(disk: Disk) -> None:
+def test_appended_data_is_read_back(disk: Disk) -> None:
     """A file contains the appended data in order."""
     file = disk.create("a")
     file.append(b"one ")
@@ -68,7 +68,7 @@ def test_reopen_cuts_and_appends_from_there(disk: Disk) -> None:
     assert disk.read("a") == b"keep, new"
 
 
-def test_reopen_zeroes_what_follows_in_reserved_space(disk: Disk) -> None:
+def test_reopen_zeroes_the_rest_of_the_reserved_space(disk: Disk) -> None:
     """Old records after the new end are read as zeros."""
     file = disk.create("a", reserve=64)
     file.append(b"x" * 40)
@@ -79,7 +79,7 @@ def test_reopen_zeroes_what_follows_in_reserved_space(disk: Disk) -> None:
     assert disk.read("a") == b"x" * 10 + b"y" + bytes(53)
 
 
-def test_reopen_refuses_a_file_shorter_than_what_is_to_be_kept(disk: Disk) -> None:
+def test_reopen_refuses_a_file_that_is_too_short(disk: Disk) -> None:
     """Data that was read before must still exist."""
     disk.create("a").close()
     with pytest.raises(DiskFailed, match="shorter"):
@@ -97,7 +97,7 @@ def test_reserved_space_reads_as_zeros(disk: Disk) -> None:
     file.close()
 
 
-def test_a_missing_file_is_said(disk: Disk) -> None:
+def test_a_missing_file_is_reported(disk: Disk) -> None:
     """The message contains the name of the file."""
     with pytest.raises(DiskFailed, match="gone"):
         disk.read("gone")
@@ -183,7 +183,7 @@ def failing(descriptor: int) -> None:
     raise OSError(5, os.strerror(5))
 
 
-def test_the_disk_goes_on_when_clients_have_taken_all_descriptors(tmp_path: pathlib.Path) -> None:
+def test_the_disk_works_when_clients_have_taken_all_descriptors(tmp_path: pathlib.Path) -> None:
     """A new segment, or a chunk for a follower, must not stop the node in this case."""
     disk = OsDisk(tmp_path)
     journal = disk.create("journal")
@@ -219,7 +219,7 @@ def test_a_closed_disk_keeps_no_descriptor(tmp_path: pathlib.Path) -> None:
     assert sorted(pathlib.Path("/proc/self/fd").iterdir()) == before
 
 
-def test_a_name_is_no_path(tmp_path: pathlib.Path) -> None:
+def test_a_path_is_not_a_valid_name(tmp_path: pathlib.Path) -> None:
     """Files outside the directory, and the lock, are never accessed."""
     disk = OsDisk(tmp_path)
     for name in ("../a", "", "..", "a/b", "lock"):

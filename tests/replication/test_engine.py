@@ -119,7 +119,7 @@ def test_a_candidate_has_its_own_vote_durable_before_it_asks(make: Make) -> None
     assert seen
 
 
-def test_a_term_is_durable_before_anything_is_said_in_it(make: Make) -> None:
+def test_a_term_is_durable_before_it_is_sent(make: Make) -> None:
     """No message contains a term that could be lost by a power loss."""
     group = make()
 
@@ -179,7 +179,7 @@ def test_an_acknowledgement_leaves_only_after_its_entries_are_durable(make: Make
     assert max(seen) == group.engine("a").last_index + 1
 
 
-def test_a_leader_counts_itself_only_for_what_it_has_synced(make: Make) -> None:
+def test_a_leader_counts_only_its_synced_entries(make: Make) -> None:
     """When a commit index is sent, the leader's own copy is durable as well."""
     group = make()
 
@@ -323,7 +323,7 @@ def test_a_late_duplicate_of_an_old_append_erases_nothing(make: Make) -> None:
     assert group.toy("b").payloads == [b"one", b"two", b"three", *numbered(5)]
 
 
-def test_an_old_append_claims_only_what_it_proved(make: Make) -> None:
+def test_an_old_append_confirms_only_the_entries_that_it_proves(make: Make) -> None:
     """A follower with entries of a former leader must not confirm them to the new leader (G4)."""
     group = make()
     alone(group)
@@ -538,7 +538,7 @@ def test_a_next_index_beyond_the_log_is_ignored(make: Make) -> None:
     group.commit(*numbered(3))
 
 
-def test_a_late_refusal_does_not_take_back_what_matched(make: Make) -> None:
+def test_a_late_refusal_does_not_lower_the_match_index(make: Make) -> None:
     """The next index of a follower stays above its confirmed entries (G6)."""
     group = make()
     engine = group.elect("a")
@@ -555,7 +555,7 @@ def test_a_late_refusal_does_not_take_back_what_matched(make: Make) -> None:
     assert engine.lag_of("b") == 0
 
 
-def test_a_message_of_a_stranger_is_dropped(make: Make) -> None:
+def test_a_message_of_a_non_member_is_dropped(make: Make) -> None:
     """Only members are accepted (G11)."""
     group = make()
     engine = group.elect("a")
@@ -585,7 +585,7 @@ def test_a_returning_follower_does_not_depose_a_healthy_leader(make: Make) -> No
     assert group.engine("b").leader == "a"
 
 
-def test_a_follower_that_hears_a_leader_grants_no_prevote_and_no_vote(make: Make) -> None:
+def test_a_follower_with_a_leader_grants_no_prevote_and_no_vote(make: Make) -> None:
     """A leader grants none either, because the candidate may be the one that is disconnected."""
     group = make()
     engine = group.elect("a")
@@ -633,7 +633,7 @@ def test_a_prevote_is_not_granted_to_a_log_that_is_behind(make: Make) -> None:
     assert group.sent[mark:] == []
 
 
-def test_a_prevote_in_an_old_term_is_told_the_term(make: Make) -> None:
+def test_a_prevote_in_an_old_term_gets_the_current_term(make: Make) -> None:
     """Otherwise, a node with an older term could never catch up by itself."""
     group = make()
     engine = group.elect("a")
@@ -722,7 +722,7 @@ def test_after_stepping_down_the_next_election_does_not_come_at_once(make: Make)
     group.until(lambda: bool(group.sent_by("a", PreVoteRequest)), within=1.0)
 
 
-def test_nobody_connected_nobody_campaigns(make: Make) -> None:
+def test_a_node_without_connections_does_not_campaign(make: Make) -> None:
     """A node without connections does not increase its term again and again."""
     group = make()
     alone(group)
@@ -731,7 +731,7 @@ def test_nobody_connected_nobody_campaigns(make: Make) -> None:
     assert group.sent_by("b") == []
 
 
-def test_a_follower_that_reaches_nobody_forgets_its_leader(make: Make) -> None:
+def test_an_isolated_follower_forgets_its_leader(make: Make) -> None:
     """It reports immediately that there is no leader, but does not become a candidate."""
     group = make()
     group.elect("a")
@@ -755,7 +755,7 @@ def test_a_group_elects_again_after_the_leader_is_lost(make: Make) -> None:
     group.commit(*numbered(3))
 
 
-def test_a_node_with_a_higher_term_is_not_cut_off_for_ever(make: Make) -> None:
+def test_a_node_with_a_higher_term_can_rejoin(make: Make) -> None:
     """It refuses the leader's appends and sends its term, and a new election includes it again."""
     group = make()
     engine = group.elect("a")
@@ -888,7 +888,7 @@ def test_a_leader_takes_no_command_before_its_term_has_begun(make: Make) -> None
     assert list(group.toy(group.leader).queue) == [b"x"]
 
 
-def test_one_entry_is_under_way_at_a_time(make: Make) -> None:
+def test_one_entry_is_in_progress_at_a_time(make: Make) -> None:
     """The other payloads wait and form the next entry (group commit)."""
     group = make(settings=EngineSettings(window=1))
     engine = group.elect("a")
@@ -971,7 +971,7 @@ def test_an_overwritten_proposal_ends_discarded(make: Make) -> None:
     assert engine.role == "follower"
 
 
-def test_a_proposal_nobody_can_tell_of_ends_unknown(make: Make) -> None:
+def test_a_proposal_of_a_deposed_leader_can_end_unknown(make: Make) -> None:
     """It is in the log of a former leader, and may be in others."""
     group = make()
     engine = group.elect("a")
@@ -1123,7 +1123,7 @@ def test_a_log_of_slow_entries_is_applied_in_parts_of_limited_time(
     assert max(after - before for before, after in itertools.pairwise(steps)) == 3
 
 
-def test_a_log_of_large_entries_is_applied_in_parts_of_so_many_bytes(make: Make) -> None:
+def test_a_round_applies_a_limited_number_of_bytes(make: Make) -> None:
     """A thousand small entries take a moment, a hundred large ones several seconds."""
     group = make(settings=EngineSettings(apply_bytes_max=1_000))
     group.elect("a")
@@ -1359,7 +1359,7 @@ def test_the_tail_is_kept_when_the_log_has_the_snapshots_entry(make: Make) -> No
     assert (answer.success, answer.next_index) == (True, head.index + 1)
 
 
-def test_a_snapshot_of_what_is_applied_already_is_answered_and_dropped(make: Make) -> None:
+def test_an_outdated_snapshot_is_answered_and_dropped(make: Make) -> None:
     """A late snapshot changes nothing; the response contains the current position."""
     group = make(settings=SMALL)
     far_behind(group)
@@ -1376,7 +1376,7 @@ def test_a_snapshot_of_what_is_applied_already_is_answered_and_dropped(make: Mak
     assert engine.commit_index == commit
 
 
-def test_a_dump_under_way_does_not_trim_the_log_of_a_received_snapshot(make: Make) -> None:
+def test_a_dump_in_progress_does_not_trim_the_log_of_a_received_snapshot(make: Make) -> None:
     """It is cancelled before the log is replaced."""
     group = make(settings=SMALL)
     group.elect("a")
@@ -1465,7 +1465,7 @@ def test_a_snapshot_on_its_way_is_kept_until_it_has_arrived(make: Make) -> None:
     assert [file for file in group.disk("a").names() if str(sending.index) in file] == []
 
 
-def test_a_dump_that_fails_is_told_and_tried_again_later(
+def test_a_failed_dump_is_reported_and_retried(
     make: Make, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The log is kept in the meantime, so nothing is lost."""
@@ -1519,7 +1519,7 @@ def test_leadership_is_handed_over_under_load_without_unknown_outcomes(make: Mak
     assert len(group.toy("a").queue) >= 1
 
 
-def test_without_a_name_the_caught_up_peer_heard_last_takes_over(make: Make) -> None:
+def test_without_a_target_the_most_recently_active_peer_takes_over(make: Make) -> None:
     """A silent member is not a candidate."""
     group = make()
     engine = group.elect("a")
@@ -1559,7 +1559,7 @@ def test_a_hand_over_without_a_candidate_is_refused(make: Make) -> None:
     assert engine.is_leader
 
 
-def test_a_second_hand_over_is_refused_while_one_is_under_way(make: Make) -> None:
+def test_a_second_hand_over_is_refused_while_one_is_in_progress(make: Make) -> None:
     """The first one continues."""
     group = make()
     engine = group.elect("a")
@@ -1572,7 +1572,7 @@ def test_a_second_hand_over_is_refused_while_one_is_under_way(make: Make) -> Non
     assert told == ["transfer_running", None]
 
 
-def test_a_hand_over_gives_up_and_the_leader_goes_on(make: Make) -> None:
+def test_a_hand_over_times_out_and_the_leader_continues(make: Make) -> None:
     """After the shortest election timeout, payloads are appended again."""
     group = make()
     engine = group.elect("a")
@@ -1588,7 +1588,7 @@ def test_a_hand_over_gives_up_and_the_leader_goes_on(make: Make) -> None:
     assert group.toy("a").outcome_of(b"x") is ProposalResult.OK
 
 
-def test_a_target_that_is_not_level_is_told_nothing(make: Make) -> None:
+def test_a_hand_over_waits_until_the_target_has_caught_up(make: Make) -> None:
     """The transfer waits until the last entry is matched and applied."""
     group = make()
     engine = group.elect("a")
@@ -1601,7 +1601,7 @@ def test_a_target_that_is_not_level_is_told_nothing(make: Make) -> None:
 
 
 @pytest.mark.parametrize("fault", ["sender", "term", "log", "candidate", "leader"])
-def test_a_target_ignores_the_word_in_any_other_state(make: Make, fault: str) -> None:
+def test_a_target_ignores_a_hand_over_in_any_other_state(make: Make, fault: str) -> None:
     """It must be a follower of this leader, in this term, with exactly this log."""
     group = make()
     leader = group.elect("a")
@@ -1629,7 +1629,7 @@ def test_a_target_ignores_the_word_in_any_other_state(make: Make, fault: str) ->
     assert (engine.elections_started, engine.term) == (started, before)
 
 
-def test_the_word_is_forgotten_when_the_term_changes_before_the_next_tick(make: Make) -> None:
+def test_a_hand_over_is_forgotten_when_the_term_changes_before_the_next_tick(make: Make) -> None:
     """The library's flag would remain set, and the node would ignore the next leader."""
     group = make()
     group.elect("a")

@@ -283,7 +283,7 @@ def test_a_prevote_counts_once_per_peer_and_for_the_present_question_only() -> N
     assert prevote.granted == {"b"}
 
 
-def test_a_reset_makes_answers_under_way_worthless() -> None:
+def test_a_reset_invalidates_responses_in_flight() -> None:
     """After a message from a leader, a late pre-vote must not start an election."""
     prevote = PreVote(0)
     nonce = prevote.ask()
@@ -358,7 +358,7 @@ def test_one_peer_that_echoes_often_is_one_peer() -> None:
     assert served(reads, 9, "bcde") == []
 
 
-def test_a_stranger_confirms_nothing() -> None:
+def test_a_non_member_confirms_nothing() -> None:
     """Only members count."""
     reads = ReadIndex(beat=10)
     Read(reads, 7)
@@ -431,7 +431,7 @@ def test_a_window_of_chunks_is_in_flight_and_progress_moves_it() -> None:
     assert sender.send() == [300, 400]
 
 
-def test_a_duplicate_or_late_acknowledgement_is_no_progress() -> None:
+def test_a_duplicate_or_late_acknowledgement_is_not_progress() -> None:
     """It neither moves the window nor repeats chunks."""
     sender = Sender()
     sender.send()
@@ -454,7 +454,7 @@ def test_a_lost_chunk_is_sent_again_after_a_while_without_progress() -> None:
     assert sender.send() == [100, 200, 300]
 
 
-def test_going_back_in_vain_is_done_ever_more_rarely() -> None:
+def test_repeated_retransmissions_back_off() -> None:
     """On a slow link, the data is still in transit, and sending it again every second would delay
     it further.
     """
@@ -488,7 +488,7 @@ def test_a_follower_that_restarted_is_sent_everything_again() -> None:
     assert sender.send() == [300]
 
 
-def test_a_late_acknowledgement_of_a_former_life_is_corrected_by_the_timer() -> None:
+def test_a_late_acknowledgement_of_an_earlier_boot_is_corrected_by_the_timer() -> None:
     """A restarted follower requests the beginning, while an old response still refers to the
     middle.
     """
@@ -502,7 +502,7 @@ def test_a_late_acknowledgement_of_a_former_life_is_corrected_by_the_timer() -> 
     assert sender.send() == [0, 100, 200]
 
 
-def test_a_follower_that_has_more_than_was_sent_is_taken_at_its_word() -> None:
+def test_a_transfer_continues_at_the_offset_that_the_follower_reports() -> None:
     """It has the beginning of the same file from an earlier leader."""
     sender = Sender()
     sender.send()
@@ -510,7 +510,7 @@ def test_a_follower_that_has_more_than_was_sent_is_taken_at_its_word() -> None:
     assert sender.send() == [800, 900]
 
 
-def test_the_end_is_sent_again_until_the_follower_says_success() -> None:
+def test_the_last_chunk_is_repeated_until_the_follower_confirms_it() -> None:
     """Everything is sent, but the last response is lost: the timer repeats the last chunk."""
     sender = Sender()
     while sender.transfer.acknowledged < 900:
@@ -530,7 +530,7 @@ def test_an_acknowledgement_beyond_the_file_is_cut_to_its_size() -> None:
     assert sender.send() == []
 
 
-def test_a_pipeline_counts_what_is_on_its_way_and_tells_when_there_is_room_again() -> None:
+def test_a_pipeline_counts_entries_in_flight_and_reports_free_space() -> None:
     """Only if entries were waiting, and only after a confirmation."""
     pipeline = Pipeline()
     for last_index, size in ((3, 100), (5, 50), (9, 10)):

@@ -89,7 +89,7 @@ def test_the_cut_of_the_stream_does_not_matter(cuts: list[int]) -> None:
     assert dialler.rest == b""
 
 
-def test_what_follows_the_welcome_is_kept() -> None:
+def test_bytes_after_the_welcome_are_kept() -> None:
     """The listener may send frames immediately; they are not part of the handshake."""
     _, challenge, _, welcome = messages()
     dialler = Dialler(admission(), "n2", NONCE_D)
@@ -239,7 +239,7 @@ def test_a_replaced_node_can_connect_to_one_that_has_missed_it() -> None:
     assert not behind.is_replaced("n2")
 
 
-def test_a_node_that_nobody_has_added_may_connect() -> None:
+def test_a_node_that_is_not_a_member_yet_may_connect() -> None:
     """It can wait to be added, and members that are not known here yet can ask for votes."""
     listener = Listener(admission("n2", members=THREE), NONCE_L)
     meet(Dialler(admission("n4"), "n2", NONCE_D), listener)
@@ -257,7 +257,7 @@ def test_two_secrets_are_accepted_while_one_replaces_the_other() -> None:
     refusal(lambda: meet(Dialler(both, "n1", NONCE_D), Listener(admission(), NONCE_L)))
 
 
-def test_nothing_is_learnt_from_who_does_not_know_the_secret() -> None:
+def test_nothing_is_learned_from_a_peer_without_the_secret() -> None:
     """Without the secret, an attacker cannot lock a node out by announcing a later start of it."""
     called = admission("n2")
     stranger = Dialler(admission(secret=b"guess", starts=9), "n2", NONCE_D)
@@ -363,7 +363,7 @@ def test_any_body_in_a_good_head_is_refused_or_waited_for(body: bytes, kind: int
         refusal(lambda at=dialler: at.receive(message))
 
 
-def test_a_stranger_is_told_from_its_first_byte() -> None:
+def test_another_protocol_is_detected_by_its_first_byte() -> None:
     """A complete head is not necessary to detect another protocol, such as HTTP."""
     refused = refusal(lambda: Listener(admission("n2"), NONCE_L).receive(b"G"))
     assert refused.reason is Reason.MALFORMED

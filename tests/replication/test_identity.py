@@ -57,7 +57,7 @@ def test_no_boot_number_is_ever_used_twice() -> None:
         assert len(used) > 5
 
 
-def test_a_folder_of_an_older_format_is_refused_with_the_way_out() -> None:
+def test_a_folder_of_an_older_format_is_refused_with_a_remedy() -> None:
     """Version 0.1.0 wrote no format."""
     disk = folder()
     body = b'{"cluster":"north","node":"n1","unique":"x","boot":1,"peers":{},"members":["n1"]}'
@@ -73,7 +73,7 @@ def test_a_folder_of_an_older_format_is_refused_with_the_way_out() -> None:
         ({"node": "n2"}, 'node "n1", but this is "n2"'),
     ],
 )
-def test_the_folder_of_somebody_else_is_refused(change: dict[str, str], says: str) -> None:
+def test_the_folder_of_another_node_is_refused(change: dict[str, str], says: str) -> None:
     """Two nodes with one folder, or a folder of another cluster, would violate all guarantees."""
     disk = folder()
     start(disk)
@@ -104,7 +104,7 @@ def test_any_flipped_bit_is_refused() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b'{"cluster": 1}', b"\x80\x04."])
-def test_a_file_that_is_no_identity_is_refused(body: bytes) -> None:
+def test_an_invalid_identity_file_is_refused(body: bytes) -> None:
     """With a correct or a wrong checksum."""
     for data in (body, b"%08x %s\n" % (zlib.crc32(body), body)):
         disk = folder()
@@ -125,7 +125,7 @@ def test_a_peer_is_known_once_it_was_learnt() -> None:
     assert (again.latest_start("two"), again.latest_start("three")) == ("7-x", "")
 
 
-def test_what_is_known_already_costs_no_write() -> None:
+def test_a_known_peer_causes_no_write() -> None:
     """Peers reconnect often."""
     disk = folder()
     identity = start(disk)

@@ -85,7 +85,7 @@ def test_a_new_journal_is_vacant(restart: Restart) -> None:
     journal._destroy()
 
 
-def test_what_was_synced_is_there_after_a_restart(restart: Restart) -> None:
+def test_synced_data_survives_a_restart(restart: Restart) -> None:
     """Entries, term and vote are restored."""
     journal = Journal.open(restart())
     journal.setCurrentTerm(3, "node-é")
@@ -194,7 +194,7 @@ def test_a_clear_frees_the_segments_of_a_longer_log() -> None:
     assert indexes(open_small(disk)) == [9, 10]
 
 
-def test_compaction_goes_on_for_ever(restart: Restart) -> None:
+def test_repeated_compaction_does_not_fill_the_disk(restart: Restart) -> None:
     """Compact, append and restart a hundred times: the disk does not fill up."""
     journal = open_small(restart())
     fill(journal, 1, 2)
@@ -309,7 +309,7 @@ def test_a_failed_write_or_sync_is_never_tried_again(switch: str) -> None:
     assert journal.synced_index == 1
 
 
-def test_what_a_failed_sync_left_in_the_kernel_is_written_again() -> None:
+def test_cached_data_of_a_failed_sync_is_written_again() -> None:
     """After a failed sync, the page cache may contain data that is marked as clean but is not on
     disk.
     """
@@ -384,7 +384,7 @@ def test_every_cut_of_the_last_write_is_a_torn_tail() -> None:
         assert indexes(journal) == [1, 2, 3], f"cut at {size}"
 
 
-def test_old_records_behind_a_torn_write_do_not_validate() -> None:
+def test_old_records_after_a_torn_write_do_not_validate() -> None:
     """The chain of checksums ends at the first different record."""
     disk = synced_disk()
     other = SimDisk(random.Random(0))
@@ -568,7 +568,7 @@ def test_a_used_segment_without_its_first_record_is_refused() -> None:
         open_small(replaced(disk, SECOND, bytes(40) + data[40:]))
 
 
-def test_a_refusal_tells_file_offset_reason_and_what_to_do() -> None:
+def test_a_refusal_has_file_offset_reason_and_remedy() -> None:
     """One sentence contains everything that an operator needs."""
     disk = synced_disk()
     data = bytearray(disk.read(FIRST))

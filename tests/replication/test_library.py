@@ -112,7 +112,7 @@ def test_every_private_name_in_use_is_on_the_list_and_the_other_way_round() -> N
 
 
 @pytest.mark.parametrize("name", [name for name in PRIVATE_METHODS if name in OURS])
-def test_an_override_takes_what_the_library_passes(name: str) -> None:
+def test_an_override_has_the_parameters_of_the_library(name: str) -> None:
     """The same parameters in the same order, so that calls of the library work."""
     theirs = inspect.signature(getattr(syncobj.SyncObj, name)).parameters.values()
     ours = inspect.signature(OURS[name]).parameters.values()

@@ -107,7 +107,7 @@ def test_an_empty_folder_never_votes(make: Make) -> None:
     assert group.engine("d").elections_started == 0
 
 
-def test_two_wiped_nodes_elect_nobody(make: Make) -> None:
+def test_two_wiped_nodes_elect_no_leader(make: Make) -> None:
     """Two of three disks are lost: the empty nodes wait."""
     group = make(3)
     group.elect("a")
@@ -207,7 +207,7 @@ def test_members_are_found_again_after_a_restart(make: Make, snapshot: bool) -> 
     assert group.engine("e").members == now(group)
 
 
-def test_a_removed_node_disturbs_nobody(make: Make) -> None:
+def test_a_removed_node_does_not_disturb_the_cluster(make: Make) -> None:
     """It does not know of its removal, and asks for votes with higher terms."""
     group = make(3)
     engine = group.elect("a")

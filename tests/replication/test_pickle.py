@@ -82,7 +82,9 @@ def close_all_ways_into_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(pysyncobj.pickle, name, closed)
 
 
-def test_a_whole_life_goes_on_without_pickle(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_operation_of_the_engine_uses_pickle(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Elections, commands, compaction, a snapshot transfer, restarts, and a leadership transfer."""
     close_all_ways_into_pickle(monkeypatch)
     group = make(settings=SMALL)

@@ -63,7 +63,7 @@ def test_an_empty_directory_has_no_snapshot(disk: Disk) -> None:
     assert SnapshotStore(disk).latest is None
 
 
-def test_what_was_written_is_read_back_in_its_chunks(disk: Disk) -> None:
+def test_a_snapshot_is_read_back_in_its_chunks(disk: Disk) -> None:
     """Also after a restart, with the same chunks, including empty ones."""
     store = SnapshotStore(disk)
     snapshot = store.write(SnapshotHead(20, 2), NEW)
@@ -289,7 +289,7 @@ def test_every_flipped_bit_of_a_transfer_leaves_the_old_snapshot() -> None:
     assert content(store) == OLD
 
 
-def test_a_transfer_that_is_not_what_was_announced_is_refused(disk: Disk) -> None:
+def test_a_transfer_that_differs_from_its_announcement_is_refused(disk: Disk) -> None:
     """Too short, too long, or another file."""
     snapshot, data = source()
     _, other = source([b"another", b"state"])
@@ -328,7 +328,7 @@ def test_a_new_transfer_ends_the_one_before(disk: Disk) -> None:
     assert disk.names() == ["snapshot-30-2.snap"]
 
 
-def test_a_transfer_nobody_needs_is_refused() -> None:
+def test_an_outdated_or_oversized_transfer_is_refused() -> None:
     """Not newer than the latest one, or larger than the free space."""
     snapshot, _ = source()
     disk = SimDisk(random.Random(0))
@@ -426,7 +426,7 @@ def test_a_dump_becomes_the_latest_at_poll(
     assert names(store) == ["snapshot-20-2.snap"]
 
 
-def test_a_dump_that_raises_is_told_once(
+def test_a_dump_that_raises_is_reported_once(
     store: SnapshotStore, make_dumper: Callable[[SnapshotStore], Dumper]
 ) -> None:
     """The old snapshot remains, and the next attempt succeeds."""
@@ -546,7 +546,7 @@ def event_loops() -> list[str]:
 
 @needs_proc
 @pytest.mark.parametrize("kind", event_loops())
-def test_a_child_lives_beside_a_loop_and_keeps_no_socket(
+def test_a_child_runs_beside_a_loop_and_keeps_no_socket(
     store: SnapshotStore, gate: pathlib.Path, kind: str
 ) -> None:
     """Meanwhile, the parent's connections work, and close when the parent closes them."""
@@ -668,7 +668,7 @@ def test_a_child_ends_by_signals_as_a_plain_process_does(
     assert called == []
 
 
-def test_a_child_reaped_by_somebody_else_is_believed_by_its_message(
+def test_a_child_reaped_by_other_code_still_delivers_its_result(
     store: SnapshotStore,
 ) -> None:
     """Other code in the process may receive the status of the child, but not its result."""

@@ -379,7 +379,7 @@ async def test_small_frames_are_not_delayed_by_the_kernel() -> None:
             assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-async def test_sending_to_nobody_says_so() -> None:
+async def test_send_reports_a_frame_that_it_cannot_send() -> None:
     """Without a connection, with an unknown name, or with a frame that is too long, `send` returns
     False and stores nothing.
     """
@@ -396,7 +396,7 @@ async def test_sending_to_nobody_says_so() -> None:
     assert not one.transport.send("n2", b"late")
 
 
-async def test_what_was_sent_before_closing_arrives() -> None:
+async def test_frames_sent_before_closing_arrive() -> None:
     """The last messages of a leader, which transfer its leadership, are not lost."""
     one, two = pair(pace=PATIENT)
     # More than the kernel's buffers.
@@ -591,7 +591,7 @@ async def test_garbage_is_closed_at_once(data: bytes) -> None:
 @pytest.mark.parametrize(
     "said", [b"", b"cot", b"coterie\x01\x00\x22\x00\x02" + bytes(32)], ids=["", "half", "hello"]
 )
-async def test_a_handshake_that_does_not_go_on_is_closed(said: bytes) -> None:
+async def test_a_stalled_handshake_is_closed(said: bytes) -> None:
     """Silence after nothing, after an incomplete head, or after a complete hello is limited in
     time.
     """
@@ -614,7 +614,7 @@ async def test_a_slow_trickle_gains_no_time() -> None:
         assert await stranger.is_closed()
 
 
-async def test_a_crowd_of_strangers_does_not_lock_a_peer_out() -> None:
+async def test_many_unauthenticated_connections_do_not_lock_a_peer_out() -> None:
     """The number of connections without a handshake is limited, and the oldest are closed first."""
     one, two = bound(), bound()
     node = Node("n1", one, {"n2": address(two)}, pace=PATIENT)
@@ -662,7 +662,7 @@ async def test_a_node_out_of_descriptors_listens_on() -> None:
 
 @pytest.mark.both_loops
 @pytest.mark.parametrize("side", ["_Outbound", "_Inbound"])
-async def test_closing_as_a_connection_comes_to_be_ends(
+async def test_closing_during_a_new_connection_does_not_hang(
     side: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also on uvloop, which does not report the end of a connection that was cancelled so early."""
@@ -744,7 +744,7 @@ async def test_a_replayed_handshake_is_refused() -> None:
     ],
     ids=["secret", "cluster", "identity"],
 )
-async def test_who_is_not_the_peer_is_refused_for_a_reason(
+async def test_a_wrong_peer_is_refused_with_a_reason(
     changes: dict[str, object], reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Neither connection is established, and both logs contain the reason, without the secret."""

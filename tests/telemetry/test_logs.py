@@ -24,7 +24,7 @@ def as_it_was() -> Iterator[None]:
     structlog.reset_defaults()
 
 
-def test_json_lines_hold_what_was_said() -> None:
+def test_json_lines_contain_the_logged_fields() -> None:
     """One object per line with time, level and logger, also for the standard library."""
     stream = io.StringIO()
     logs.configure(log_format="json", level="info", stream=stream)
@@ -71,7 +71,7 @@ def test_a_traceback_holds_no_values(log_format: str) -> None:
     assert "|hush|" not in stream.getvalue()
 
 
-def test_auto_is_json_where_nobody_looks() -> None:
+def test_auto_is_json_without_a_terminal() -> None:
     """The output is not a terminal, so `auto` selects JSON; the console format must be requested."""
     stream = io.StringIO()
     logs.configure(stream=stream)
@@ -84,7 +84,7 @@ def test_auto_is_json_where_nobody_looks() -> None:
     assert not stream.getvalue().startswith("{")
 
 
-def test_a_wrong_word_is_refused() -> None:
+def test_an_invalid_setting_is_refused() -> None:
     """The message lists the valid values."""
     with pytest.raises(ValueError, match="console"):
         logs.configure(log_format="xml")

@@ -38,7 +38,7 @@ def test_commands_of_nobodys_are_answered_at_once(node: LocalNode) -> None:
     assert isinstance(node.carry_out(KeepAlive(session)), SessionExpired | SessionNotFound)
 
 
-def test_it_knows_what_is_next(node: LocalNode) -> None:
+def test_it_knows_its_next_deadline(node: LocalNode) -> None:
     """The end of a session, by cluster time."""
     assert node.next_due_ms() is None
     opened(node)

@@ -23,7 +23,7 @@ def test_the_examples_of_the_page_pass(project: Project) -> None:
     project.run().assert_outcomes(passed=count_of(files))
 
 
-def test_who_asks_for_no_fixture_pays_nothing(project: Project) -> None:
+def test_the_plugin_imports_nothing_without_a_fixture(project: Project) -> None:
     """Only the plugin itself and its package are imported."""
     project.write(
         "test_other.py",
@@ -82,7 +82,7 @@ def test_workers_of_xdist_do_not_meet(project: Project) -> None:
     project.run("-n", "2").assert_outcomes(passed=4)
 
 
-def test_what_a_test_leaves_open_is_closed(project: Project) -> None:
+def test_clients_that_a_test_leaves_open_are_closed(project: Project) -> None:
     """Clients and their threads end with the fixture, without warnings."""
     project.write(
         "test_left.py",
@@ -121,7 +121,7 @@ def test_the_list_of_marks_explains_them(project: Project) -> None:
         ),
     ],
 )
-def test_a_wrong_setting_is_told(project: Project, setting: str, complaint: str) -> None:
+def test_an_invalid_setting_is_reported(project: Project, setting: str, complaint: str) -> None:
     """The message lists the valid values, without a traceback."""
     project.set(setting)
     project.write("test_any.py", "def test_any(coterie_cluster):\n    pass\n")
@@ -130,7 +130,7 @@ def test_a_wrong_setting_is_told(project: Project, setting: str, complaint: str)
     result.stderr.fnmatch_lines([f"*{complaint}*"])
 
 
-def test_a_mark_that_the_shared_cluster_cannot_obey_is_told(project: Project) -> None:
+def test_a_mark_that_would_change_the_shared_cluster_is_an_error(project: Project) -> None:
     """All tests share the cluster, so a mark of one test cannot change it."""
     project.write(
         "test_any.py",
@@ -142,7 +142,7 @@ def test_a_mark_that_the_shared_cluster_cannot_obey_is_told(project: Project) ->
 
 
 @pytest.mark.parametrize("fixture", ["coterie", "coterie_cluster", "coterie_fresh_cluster"])
-def test_a_platform_that_cannot_is_told(project: Project, fixture: str) -> None:
+def test_an_unsupported_platform_is_reported(project: Project, fixture: str) -> None:
     """Before importing anything that would fail with another message."""
     elsewhere = "types.SimpleNamespace(platform='win32')"
     # Only for the plugin, because other modules check the platform too.

@@ -47,7 +47,7 @@ def test_a_program_may_be_given_the_fixtures_client(cluster: type, name: str) ->
 class TestTime:
     """The effects of `advance` on a cluster and its clients."""
 
-    def test_a_day_keeps_what_is_kept(self, coterie: VirtualCluster) -> None:
+    def test_renewed_grants_survive_a_day(self, coterie: VirtualCluster) -> None:
         """Client and cluster agree after any duration."""
         with coterie.sync_client() as client:
             session = client.session(ttl="10s").open()
@@ -59,7 +59,7 @@ class TestTime:
                 assert client.lock("orders").holders[0].token == token
             session.close()
 
-    def test_a_session_of_somebody_else_ends(self, coterie: VirtualCluster) -> None:
+    def test_a_session_that_is_not_renewed_expires(self, coterie: VirtualCluster) -> None:
         """A session that no client of the fixture renews lasts for its TTL."""
         body = json.dumps({"ttl": "10s"}).encode()
         request = urllib.request.Request(
@@ -120,7 +120,7 @@ class TestTime:
             await asyncio.to_thread(coterie.advance, "9s")
             assert told == ["grace", "lost"]
 
-    def test_a_loop_that_stands_keeps_nothing(self, coterie: VirtualCluster) -> None:
+    def test_a_stopped_loop_renews_nothing(self, coterie: VirtualCluster) -> None:
         """A client whose event loop is not running would not have renewed either."""
         with asyncio.Runner() as runner:
             client = coterie.client()
@@ -172,7 +172,7 @@ class TestTime:
             coterie.advance("5s")
             assert claim.state == "lost"
 
-    def test_time_is_not_passed_while_it_is_told_of(
+    def test_a_callback_cannot_advance_the_time(
         self, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """A callback that advances the time would wait for itself, so it raises an error."""
@@ -264,17 +264,17 @@ class TestWaits:
                 assert wants.lock("orders", wait="30s").acquire()
             assert coterie.now_ms - began_ms == 10_000
 
-    def test_who_does_not_come_is_told(self, coterie: VirtualCluster) -> None:
+    def test_waiting_for_a_request_that_never_comes_fails(self, coterie: VirtualCluster) -> None:
         """Waiting for a request that never comes ends with an error."""
         with pytest.raises(TimeoutError, match="0 requests wait in queues instead of 1"):
             coterie.until_waiting(within_s=0.0)
 
-    async def test_a_coroutine_is_told_the_other_word(self, coterie: VirtualCluster) -> None:
+    async def test_a_coroutine_must_use_the_async_function(self, coterie: VirtualCluster) -> None:
         """The synchronous function would block the tasks that must run."""
         with pytest.raises(RuntimeError, match="async_until_waiting"):
             coterie.until_waiting()
 
-    async def test_a_waiter_gets_what_is_given_back(self, coterie: VirtualCluster) -> None:
+    async def test_a_waiter_gets_a_released_lock(self, coterie: VirtualCluster) -> None:
         """Both are tasks of one event loop."""
         async with coterie.client() as client, client.session() as one, client.session() as other:
             async with one.lock("orders") as lock:
@@ -314,7 +314,7 @@ class TestCut:
         with coterie.sync_client(cut=True) as client, pytest.raises(Timeout):
             client.session().open()
 
-    def test_who_waits_has_waited_in_vain(self, coterie: VirtualCluster) -> None:
+    def test_a_waiter_loses_its_position(self, coterie: VirtualCluster) -> None:
         """Its place in the queue is removed, because its connection is closed."""
         with coterie.sync_client() as client, coterie.sync_client() as cut:
             holder, wants = client.session().open(), cut.session().open()
@@ -402,7 +402,9 @@ class TestCut:
 class TestPause:
     """A client whose process is suspended."""
 
-    def test_it_believes_what_it_believed(self, coterie: VirtualCluster) -> None:
+    def test_a_paused_client_still_believes_that_it_holds_the_lock(
+        self, coterie: VirtualCluster
+    ) -> None:
         """Two clients hold one lock with different tokens, until the first one resumes."""
         with coterie.sync_client() as slow, coterie.sync_client() as quick:
             lock = slow.session(ttl="10s").open().lock("orders")
@@ -426,7 +428,7 @@ class TestPause:
             assert session.state == "held"
 
 
-class TestStrangers:
+class TestOtherClusters:
     """Clients of other clusters."""
 
     def test_a_client_of_another_is_refused(self, coterie: VirtualCluster) -> None:
@@ -460,7 +462,7 @@ class TestFailures:
             client.tube("mail").put("twice")
             assert [job.body for job in client.tube("mail").reserve(limit=9)] == ["once", "twice"]
 
-    def test_a_program_of_its_own_meets_them(self, coterie: VirtualCluster) -> None:
+    def test_a_separate_program_gets_the_failures(self, coterie: VirtualCluster) -> None:
         """They are normal responses of the node, with problem documents."""
         coterie.fail_next("shutting_down")
         with pytest.raises(urllib.error.HTTPError) as failure:
@@ -469,7 +471,7 @@ class TestFailures:
             problem = json.load(failure.value)
         assert (problem["code"], problem["definite"]) == ("shutting_down", True)
 
-    def test_what_was_not_met_is_taken_back(self, coterie: VirtualCluster) -> None:
+    def test_unused_failures_are_removed(self, coterie: VirtualCluster) -> None:
         """All remaining failures are removed."""
         with coterie.sync_client() as client:
             coterie.fail_next("internal", times=9)
@@ -477,7 +479,7 @@ class TestFailures:
             coterie.clear_faults()
             client.tube("mail").put("welcome")
 
-    def test_a_code_that_is_none_is_told(self, coterie: VirtualCluster) -> None:
+    def test_an_invalid_code_is_reported(self, coterie: VirtualCluster) -> None:
         """The message lists the valid codes."""
         with pytest.raises(ValueError, match='unknown problem code "overlaoded"; use one of bad'):
             coterie.fail_next("overlaoded")
@@ -526,7 +528,7 @@ class TestEnd:
         with pytest.raises(RuntimeError, match="this cluster is closed"):
             coterie.advance("1s")
 
-    def test_who_waits_at_the_end_is_not_waited_for(self) -> None:
+    def test_a_waiting_worker_does_not_delay_the_end(self) -> None:
         """A worker that was not stopped ends with the clients."""
         with ThreadPoolExecutor() as threads:
             with VirtualCluster() as coterie:

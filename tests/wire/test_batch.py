@@ -98,7 +98,7 @@ def test_an_empty_batch_is_a_timer() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"\xff", b"\x00", b"\x82\x18\x63\x00", b"\xc1\x01", b"\x81" * 50]
 )
-def test_a_body_that_is_no_command_becomes_a_request_without_one(body: bytes) -> None:
+def test_an_invalid_body_becomes_a_request_without_a_command(body: bytes) -> None:
     """An invalid command does not affect the other ones."""
     good = ForwardedRequest(2, commands.encode(KeepAlive("s")), "key", b"print", 5)
     data = batch.encode(1, 2, [EncodedGroup(Origin("n1", 3), 1, [ForwardedRequest(1, body), good])])

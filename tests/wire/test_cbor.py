@@ -134,7 +134,7 @@ class TestDecode:
         except WireError:
             pass
 
-    def test_says_why(self) -> None:
+    def test_reports_the_reason(self) -> None:
         """The message contains the reason."""
         with pytest.raises(WireError, match="tags are not allowed"):
             cbor.decode(b"\xc1\x01", max_bytes=LIMIT)
@@ -198,7 +198,7 @@ class TestConvert:
             cbor.convert("aGk=", bytes)
         assert cbor.convert(b"aGk=", bytes) == b"aGk="
 
-    def test_says_which_field(self) -> None:
+    def test_reports_the_field(self) -> None:
         """The message contains the field."""
         with pytest.raises(WireError, match=r"\$\[1\]"):
             cbor.convert(["door", "third"], Place)
@@ -212,7 +212,7 @@ class TestEncode:
         assert cbor.encode(Place("door", 3)) == cbor.encode(["door", 3])
         assert cbor.encode([Place("door", 3)]) == cbor.encode([["door", 3]])
 
-    def test_refuses_what_is_not_plain(self) -> None:
+    def test_refuses_objects_that_it_cannot_encode(self) -> None:
         """An object that cannot be encoded is an internal error."""
         with pytest.raises(Exception, match="cannot encode"):
             cbor.encode(object())

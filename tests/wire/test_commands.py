@@ -94,7 +94,7 @@ def test_reads_back_what_was_encoded(command: Command) -> None:
 
 
 @pytest.mark.parametrize("value", BAD.values(), ids=BAD.keys())
-def test_refuses_what_is_no_whole_command(value: object) -> None:
+def test_refuses_invalid_commands(value: object) -> None:
     """Wrong formats, types, lengths and ranges are refused."""
     with pytest.raises(WireError):
         commands.decode(cbor.encode(value))
@@ -109,7 +109,7 @@ def test_one_that_is_refused_spoils_no_neighbour(value: object) -> None:
 
 
 @given(COMMANDS)
-def test_writes_what_the_encoder_would_write(command: Command) -> None:
+def test_the_optimized_encoder_writes_normal_cbor(command: Command) -> None:
     """The optimized encoder writes normal CBOR, without newer fields that are not used."""
     assert commands.encode(command) == cbor.encode(levels.stable(command))
 
@@ -186,7 +186,7 @@ def test_takes_the_largest_keepalive() -> None:
     assert commands.decode(commands.encode(command)) == command
 
 
-def test_says_what_cannot_be_encoded() -> None:
+def test_reports_text_that_cannot_be_encoded() -> None:
     """An incomplete surrogate pair cannot be encoded as UTF-8."""
     with pytest.raises(WireError, match="KeepAlive cannot be encoded"):
         commands.encode(KeepAlive("\ud800"))

@@ -154,7 +154,7 @@ def test_every_kind_of_message_is_among_the_examples() -> None:
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
-def test_a_message_comes_back_as_it_was(message: PeerMessage) -> None:
+def test_a_message_survives_a_round_trip(message: PeerMessage) -> None:
     """Encoding and decoding return the same message, and it is a normal CBOR array."""
     data = encode(message)
     assert decode(data) == message
@@ -162,7 +162,7 @@ def test_a_message_comes_back_as_it_was(message: PeerMessage) -> None:
 
 
 @given(MESSAGES)
-def test_any_message_comes_back_as_it_was(message: PeerMessage) -> None:
+def test_any_message_survives_a_round_trip(message: PeerMessage) -> None:
     """With any values that a node may use."""
     assert decode(encode(message)) == message
 
@@ -286,7 +286,7 @@ SPOILT = {
 
 
 @pytest.mark.parametrize("value", SPOILT.values(), ids=SPOILT.keys())
-def test_what_no_node_would_say_is_refused(value: object) -> None:
+def test_a_message_with_an_invalid_value_is_refused(value: object) -> None:
     """A single wrong value is sufficient."""
     with pytest.raises(WireError):
         decode(cbor2.dumps(value))

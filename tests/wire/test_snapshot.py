@@ -57,7 +57,7 @@ def test_gives_chunks_before_the_last_row_is_made() -> None:
     assert next(decoded) == ["row", b"x" * 100_000]
 
 
-def test_refuses_to_write_what_it_would_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refuses_to_write_a_chunk_that_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
     """A chunk at the limit can be read; a larger one is refused when it is written."""
     monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 10_000)
     monkeypatch.setattr(snapshot, "CHUNK_BYTES", 9_000)
@@ -73,7 +73,7 @@ def test_refuses_to_write_what_it_would_not_read(monkeypatch: pytest.MonkeyPatch
     assert 0 < taken < 300
 
 
-def test_a_machine_survives_the_way(rng: random.Random) -> None:
+def test_a_machine_survives_a_round_trip(rng: random.Random) -> None:
     """A state machine that is dumped, encoded, decoded and loaded has the same state."""
     walk, machine = Walk(rng), Machine(level=LEVEL)
     for index in range(1, 200):
@@ -103,7 +103,7 @@ def test_refuses_chunks_that_are_not_ours(chunks: list[bytes]) -> None:
         list(snapshot.decode(chunks))
 
 
-def test_a_stranger_is_refused_while_loading() -> None:
+def test_other_data_is_refused_while_loading() -> None:
     """No state machine is created from data that is not a snapshot."""
     with pytest.raises(WireError):
         Machine.load(snapshot.decode([cbor.encode([["machine", 1, 0, 0, 0, 0, bytes(8)]])]))

@@ -36,7 +36,7 @@ def test_the_leader_dies(coterie_cluster):
             assert coterie_cluster.state(killed) is None
             assert lock.state == "held"
 
-def test_it_is_whole_again_and_knows_what_it_knew(coterie_cluster):
+def test_the_cluster_is_complete_again_and_keeps_its_data(coterie_cluster):
     assert coterie_cluster.running == coterie_cluster.nodes == ("n1", "n2", "n3")
     with coterie_cluster.sync_client() as client:
         client.tube("mail").put("kept")
@@ -57,7 +57,7 @@ def test_a_node_is_paused_and_left_so(coterie_cluster):
     paused = coterie_cluster.pause("leader")
     assert coterie_cluster.leader() != paused
 
-def test_words_that_make_no_sense_are_told(coterie_cluster):
+def test_invalid_arguments_are_reported(coterie_cluster):
     for name in coterie_cluster.nodes:
         assert coterie_cluster.state(name).ready
     with pytest.raises(ValueError, match='unknown node "n9"; use one of n1, n2, n3'):
@@ -65,7 +65,7 @@ def test_words_that_make_no_sense_are_told(coterie_cluster):
     with pytest.raises(ValueError, match='node "n1" is not stopped'):
         coterie_cluster.restart("n1")
 
-def test_nobody_leads_a_minority(coterie_cluster):
+def test_a_minority_has_no_leader(coterie_cluster):
     coterie_cluster.kill()
     coterie_cluster.kill()
     with pytest.raises(TimeoutError, match="1 of 3 nodes run, 0 of them paused"):
