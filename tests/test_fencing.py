@@ -36,11 +36,11 @@ from coterie.testing.served_node import ServedNode, running_node
 
 
 @pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
+async def served() -> AsyncIterator[ServedNode]:
     """Run a single node whose time stands still."""
-    async with running_node() as place:
-        place.flows = False
-        yield place
+    async with running_node() as served:
+        served.flows = False
+        yield served
 
 
 class Account:
@@ -56,20 +56,20 @@ class Account:
         self.balance = balance
 
 
-async def two_deposits(place: ServedNode, account: Account) -> None:
+async def two_deposits(served: ServedNode, account: Account) -> None:
     """Two clients add one each, under a lock. The first is paused between reading and writing until
     its session has expired and the second has written.
 
     The pause could be a SIGSTOP, a long garbage collection, or a suspended laptop. A check of the
     token before the pause does not help.
     """
-    async with Client(place.endpoint) as client:
+    async with Client(served.endpoint) as client:
         first = await client.session(ttl="10s", owner="process").open()
         lock = first.lock("account")
         await lock.acquire()
         token, seen = lock.token, account.balance
         # The pause: the session expires, and the next client gets the lock.
-        place.node.advance(10_001)
+        served.node.advance(10_001)
         async with client.session(ttl="10s") as second, second.lock("account") as mine:
             account.write(account.balance + 1, mine.token)
         # The first client resumes, and does not know this.
@@ -81,17 +81,17 @@ async def two_deposits(place: ServedNode, account: Account) -> None:
                 account.write(account.balance + 1, mine.token)
 
 
-async def test_without_a_fence_an_update_is_lost(place: ServedNode) -> None:
+async def test_without_a_fence_an_update_is_lost(served: ServedNode) -> None:
     """One of two deposits is lost: a lock alone is not sufficient."""
     account = Account(fence=None)
-    await two_deposits(place, account)
+    await two_deposits(served, account)
     assert account.balance == 1
 
 
-async def test_with_a_fence_none_is_lost(place: ServedNode) -> None:
+async def test_with_a_fence_none_is_lost(served: ServedNode) -> None:
     """The same sequence, but the late write is rejected and repeated."""
     account = Account(Fence())
-    await two_deposits(place, account)
+    await two_deposits(served, account)
     assert account.balance == 2
 
 

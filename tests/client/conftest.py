@@ -10,7 +10,7 @@ from coterie.testing.served_node import ServedNode, running_node
 
 
 @pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
+async def served() -> AsyncIterator[ServedNode]:
     """A cluster with one node."""
-    async with running_node() as place:
-        yield place
+    async with running_node() as served:
+        yield served

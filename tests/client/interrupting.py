@@ -16,7 +16,7 @@ from typing import Any
 LOOKING = frozenset({"call", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "JUMP_BACKWARD"})
 
 
-class Struck(BaseException):
+class SignalError(BaseException):
     """An exception of a signal handler."""
 
 
@@ -52,7 +52,7 @@ def strike(do: Callable[[], object], step: int, *, real: bool) -> bool:
         before = dis.opname[frame.f_code.co_code[frame.f_lasti]]
         if is_step:
             if left == 0:
-                raise Struck(f"step {step}: {frame.f_code.co_qualname}, line {frame.f_lineno}")
+                raise SignalError(f"step {step}: {frame.f_code.co_qualname}, line {frame.f_lineno}")
             left -= 1
         return trace
 
@@ -60,7 +60,7 @@ def strike(do: Callable[[], object], step: int, *, real: bool) -> bool:
     sys.settrace(trace)
     try:
         do()
-    except Struck:
+    except SignalError:
         return True
     finally:
         sys.settrace(tracing)

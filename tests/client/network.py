@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Self
 
 
-class Way:
+class Proxy:
     """A proxy: connections to `endpoint` lead to the node at `to`.
 
     Attributes:

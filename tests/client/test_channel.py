@@ -18,7 +18,7 @@ from coterie.gateway.channel.connection import Channel
 from coterie.gateway.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
-from tests.client.network import Way
+from tests.client.network import Proxy
 from tests.client.test_networks import PATIENT
 from tests.polling import until
 
@@ -62,14 +62,14 @@ def client_of(*endpoints: str, policy: Policy = PATIENT, **options: Any) -> Clie
 
 
 @pytest.fixture
-async def way(gateways: list[Gateway]) -> AsyncIterator[Way]:
-    async with Way(address(gateways[0])) as way:
-        yield way
+async def proxy(gateways: list[Gateway]) -> AsyncIterator[Proxy]:
+    async with Proxy(address(gateways[0])) as proxy:
+        yield proxy
 
 
 @pytest.fixture
-async def client(way: Way) -> AsyncIterator[Client]:
-    async with client_of(way.endpoint) as client:
+async def client(proxy: Proxy) -> AsyncIterator[Client]:
+    async with client_of(proxy.endpoint) as client:
         yield client
 
 
@@ -79,16 +79,16 @@ async def other(gateways: list[Gateway]) -> AsyncIterator[Client]:
         yield client
 
 
-async def test_calls_share_a_connection_until_it_is_full(way: Way, client: Client) -> None:
+async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: Client) -> None:
     """A large request has its own."""
     tube = client.tube("mail")
     await asyncio.gather(*(tube.put("x" * 7_000) for _ in range(OPERATIONS_MAX)))
-    assert way.opened == 1
+    assert proxy.opened == 1
     names = [str(number) for number in range(OPERATIONS_MAX + 1)]
     assert [lock.name for lock in await asyncio.gather(*map(client.lock, names))] == names
-    assert way.opened == 2
+    assert proxy.opened == 2
     await tube.put("x" * 20_000)
-    assert way.opened == 3
+    assert proxy.opened == 3
 
 
 async def test_a_full_message_is_sent_immediately(
@@ -140,7 +140,7 @@ async def test_a_session_is_renewed_when_the_node_warns(node: LocalNode, client:
 
 
 async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
-    node: LocalNode, way: Way, client: Client, other: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, client: Client, other: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(base_session, "RESPONSE_LAG_S", 0)
     monkeypatch.setattr(channel, "OPERATIONS_MAX", 1)
@@ -149,13 +149,13 @@ async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
         async with holder.lock("orders"):
             waiting = asyncio.create_task(session.lock("orders").acquire())
             await until(lambda: node.parked)
-            way.forget()
+            proxy.forget()
             await client.keepalive(session.id)  # On a second channel.
         assert (await other.check("orders", await waiting)).valid
 
 
 async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
-    node: LocalNode, way: Way, client: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(channel, "CONFIRMATION_S", 3_600)
     first, second = [(await client.open_session(ttl_ms=HOUR_MS)).session for _ in range(2)]
@@ -164,14 +164,14 @@ async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
     await until(lambda: node.parked)
     waiting.cancel()
     await until(lambda: not node.machine.core.parked)
-    assert ((await client.lock("orders")).waiters, way.opened) == ([], 1)
+    assert ((await client.lock("orders")).waiters, proxy.opened) == ([], 1)
 
 
-async def test_a_sent_request_without_a_key_is_not_repeated(way: Way, client: Client) -> None:
-    way.on_response = lambda: False
+async def test_a_sent_request_without_a_key_is_not_repeated(proxy: Proxy, client: Client) -> None:
+    proxy.on_response = lambda: False
     with pytest.raises(ConnectionLost):
         await client.call(Request("POST", "/v1/tubes/mail/jobs", {"body": "x"}))
-    assert way.opened == 1
+    assert proxy.opened == 1
 
 
 async def test_a_request_that_a_draining_node_has_not_started_goes_to_the_next(
@@ -201,7 +201,7 @@ async def test_http_is_used_behind_a_proxy_without_websockets(
     """The proxy refuses, closes the connection, or hangs. This does not count as an attempt."""
     handshakes = []
 
-    class Proxy(Way):
+    class HttpOnlyProxy(Proxy):
         async def _connected(self, reader: Any, writer: Any) -> None:
             head = await reader.read(65_536)
             if head and b"Upgrade" not in head:
@@ -215,7 +215,7 @@ async def test_http_is_used_behind_a_proxy_without_websockets(
 
     once = Policy(attempt_ms=HOUR_MS, connect_ms=HOUR_MS, attempts_max=1)
     async with (
-        Proxy(address(gateways[0])) as proxy,
+        HttpOnlyProxy(address(gateways[0])) as proxy,
         client_of(proxy.endpoint, policy=once) as client,
     ):
         putting = asyncio.create_task(client.tube("mail").put("x"))
@@ -230,9 +230,9 @@ async def test_http_is_used_behind_a_proxy_without_websockets(
     await writer.wait_closed()
 
 
-async def test_a_replaced_token_is_used_immediately(way: Way, tmp_path: Path) -> None:
+async def test_a_replaced_token_is_used_immediately(proxy: Proxy, tmp_path: Path) -> None:
     file = tmp_path / "token"
-    async with client_of(way.endpoint, token=file) as client:
+    async with client_of(proxy.endpoint, token=file) as client:
         for token, name in (("unknown", ""), (root_token(SECRET), "root"), ("", "")):
             file.write_text(token)
             for _ in range(2):

@@ -45,7 +45,7 @@ KEYLESS = Request("POST", "/v1/cluster/transfer", {})
 READ = Request("GET", "/v1/locks/a")
 
 
-class Steady:
+class ConstantBackoff:
     """Pauses of one length."""
 
     def next_ms(self) -> int:
@@ -53,7 +53,7 @@ class Steady:
         return 10
 
 
-class OneByOne:
+class SequentialCall:
     """A call whose attempts do not overlap."""
 
     def __init__(self, call: Call, sent: Send) -> None:
@@ -80,12 +80,12 @@ class OneByOne:
 
 def begun(
     request: Request = WRITE, urls: str = "a:1,b:1,c:1", deadline_ms: int = 10_000
-) -> tuple[OneByOne, Send]:
+) -> tuple[SequentialCall, Send]:
     """Return a call at time 0 and its first step."""
-    call = Call(request, Endpoints(parse_endpoints(urls)), POLICY, Steady(), deadline_ms)
+    call = Call(request, Endpoints(parse_endpoints(urls)), POLICY, ConstantBackoff(), deadline_ms)
     step = call.begin(0)
     assert isinstance(step, Send)
-    return OneByOne(call, step), step
+    return SequentialCall(call, step), step
 
 
 def problem(code: str, *, definite: bool = True, retryable: bool = True, **reason: object) -> bytes:
@@ -149,7 +149,7 @@ class TestSending:
 
     def test_nothing_is_sent_after_the_deadline(self) -> None:
         """The error is definite."""
-        call = Call(WRITE, Endpoints(["http://a:1"]), POLICY, Steady(), 0)
+        call = Call(WRITE, Endpoints(["http://a:1"]), POLICY, ConstantBackoff(), 0)
         error = error_in(call.begin(0))
         assert (error.definite, error.code) == (True, "deadline")
 
@@ -175,7 +175,7 @@ class TestOverdue:
     def test_the_first_response_counts_and_its_node_becomes_the_current_one(self) -> None:
         """The slow node may have applied the request, from time 0 on."""
         endpoints = Endpoints(parse_endpoints("a:1,b:1,c:1"))
-        call = Call(WRITE, endpoints, POLICY, Steady(), 10_000)
+        call = Call(WRITE, endpoints, POLICY, ConstantBackoff(), 10_000)
         call.begin(0)
         second = call.resumed(300)
         assert isinstance(second, Send)
@@ -330,9 +330,9 @@ class TestRepeating:
         """Even if there are other nodes and time is left."""
         endpoints = Endpoints(parse_endpoints("a:1,b:1,c:1"))
         policy = Policy(attempts_max=2)
-        first = (call_ := Call(READ, endpoints, policy, Steady(), 10_000)).begin(0)
+        first = (call_ := Call(READ, endpoints, policy, ConstantBackoff(), 10_000)).begin(0)
         assert isinstance(first, Send)
-        call = OneByOne(call_, first)
+        call = SequentialCall(call_, first)
         assert isinstance(call.broke("unsent", "refused", 1), Send)
         assert isinstance(call.broke("unsent", "refused", 2), Failed)
 
@@ -546,7 +546,9 @@ def test_a_call_with_overlapping_attempts_ends_with_the_right_error(
     request: Request, events: list[tuple[int, tuple[object, object]]], gap_ms: int
 ) -> None:
     """For all orders in which the attempts end."""
-    call = Call(request, Endpoints(parse_endpoints("a:1,b:1,c:1")), POLICY, Steady(), 2_000)
+    call = Call(
+        request, Endpoints(parse_endpoints("a:1,b:1,c:1")), POLICY, ConstantBackoff(), 2_000
+    )
     step, now_ms, is_open = call.begin(0), 0, False
     going: list[Send] = []
     for which, (what, detail) in events:

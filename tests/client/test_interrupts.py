@@ -13,7 +13,7 @@ import pytest
 from coterie.client.core import Request
 from coterie.client.sync import SyncClient, SyncSession, portal
 from coterie.testing import VirtualCluster
-from tests.client.interrupting import Struck, every_strike, strike
+from tests.client.interrupting import SignalError, every_strike, strike
 
 # If the exception is raised between the creation of a coroutine and the next step.
 pytestmark = pytest.mark.filterwarnings(
@@ -120,7 +120,7 @@ def test_a_second_exception_while_the_first_one_is_handled(
     """As if Ctrl-C was pressed twice. The loop notices it by itself."""
 
     def strike(*_: object) -> None:
-        raise Struck
+        raise SignalError
 
     monkeypatch.setattr(portal._Background, "abandon", strike)
     lock = session.lock("orders")

@@ -43,9 +43,9 @@ async def until_renewed(client: Counting, times: int) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_sessions_that_are_due_together_share_a_request(place: ServedNode) -> None:
+async def test_sessions_that_are_due_together_share_a_request(served: ServedNode) -> None:
     """They become synchronized, whenever they were opened."""
-    async with Counting(place.endpoint) as client, contextlib.AsyncExitStack() as stack:
+    async with Counting(served.endpoint) as client, contextlib.AsyncExitStack() as stack:
         told: list[str] = []
         await stack.enter_async_context(client.session(ttl="1s", on_state=told.append))
         await until_renewed(client, 1)
@@ -61,11 +61,11 @@ async def test_sessions_that_are_due_together_share_a_request(place: ServedNode)
 
 
 async def test_only_the_expired_session_is_lost(
-    place: ServedNode, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others are renewed. Without pushes, the renewal reports it."""
     monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
-    async with Counting(place.endpoint) as client:
+    async with Counting(served.endpoint) as client:
         sessions = [await client.session(ttl="1s", owner="process").open() for _ in range(5)]
         await client.close_session(sessions[2].id)
         while sessions[2].state != "lost":
@@ -75,9 +75,9 @@ async def test_only_the_expired_session_is_lost(
         assert [session.state for session in sessions] == ["held"] * 2 + ["lost"] + ["held"] * 2
 
 
-async def test_a_failed_request_is_repeated_for_all_sessions(place: ServedNode) -> None:
+async def test_a_failed_request_is_repeated_for_all_sessions(served: ServedNode) -> None:
     """None is lost as long as there is time."""
-    async with Counting(place.endpoint) as client:
+    async with Counting(served.endpoint) as client:
         sessions = [await client.session(ttl="2s", owner="process").open() for _ in range(3)]
         client.is_deaf = True
         await until_renewed(client, 3)
@@ -87,9 +87,9 @@ async def test_a_failed_request_is_repeated_for_all_sessions(place: ServedNode) 
         assert [session.state for session in sessions] == ["held"] * 3
 
 
-async def test_closing_one_session_does_not_affect_the_others(place: ServedNode) -> None:
+async def test_closing_one_session_does_not_affect_the_others(served: ServedNode) -> None:
     """Even during their renewal."""
-    async with Counting(place.endpoint) as client:
+    async with Counting(served.endpoint) as client:
         sessions = [await client.session(ttl="1s", owner="process").open() for _ in range(4)]
         await until_renewed(client, 2)
         await sessions[0].close()

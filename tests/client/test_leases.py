@@ -15,14 +15,14 @@ from coterie.client.jobs import Job
 from coterie.client.session import Session
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
-from tests.client.network import Way
+from tests.client.network import Proxy
 
 TRAVEL_MS = 1_000
 
 pytestmark = pytest.mark.both_loops
 
 
-class Lossy(Way):
+class LossyProxy(Proxy):
     """A slow network between a client and its node."""
 
     def __init__(self, node: LocalNode, gateway: Gateway) -> None:
@@ -39,13 +39,13 @@ class Lossy(Way):
 
 
 @pytest.fixture
-async def way() -> AsyncIterator[Lossy]:
+async def proxy() -> AsyncIterator[LossyProxy]:
     """The network of each test."""
     node = LocalNode()
     gateway = Gateway(node, GatewaySettings(linger_ms=20))
     await gateway.start("127.0.0.1", 0)
-    async with Lossy(node, gateway) as way:
-        yield way
+    async with LossyProxy(node, gateway) as proxy:
+        yield proxy
     await gateway.stop(grace_s=0.1)
 
 
@@ -70,18 +70,18 @@ async def reserve_job(client: Client) -> list[Held]:
 @pytest.mark.parametrize("losses", [0, 1, 2])
 @pytest.mark.parametrize("take", [open_session, open_sessions, reserve_job])
 async def test_no_lease_is_longer_than_in_the_cluster(
-    way: Lossy, take: Callable[[Client], Awaitable[list[Held]]], losses: int
+    proxy: LossyProxy, take: Callable[[Client], Awaitable[list[Held]]], losses: int
 ) -> None:
     """If the response to the first request is lost, the repeat gets the same one, and the time counts from
     the first request. Each renewal counts from its own.
     """
-    node = way.node
-    async with Client(way.endpoint, clock=node.now_ms) as client:
+    node = proxy.node
+    async with Client(proxy.endpoint, clock=node.now_ms) as client:
         await client.tube("mail").put("hello", ttr="10m")
-        way.losses = losses
+        proxy.losses = losses
         held = await take(client)
         for _ in range(2):
             believed_ms = min(each._renewer.lease.ends_ms for each in held)
             assert believed_ms == node.machine.next_deadline_ms()
-            way.losses = losses
+            proxy.losses = losses
             await asyncio.gather(*(each._renewer.renew_now() for each in held))

@@ -19,7 +19,7 @@ from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.http.connection import Connection
 from coterie.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
-from tests.client.network import Way
+from tests.client.network import Proxy
 from tests.polling import until
 
 HURRIED = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
@@ -42,10 +42,10 @@ async def node() -> AsyncIterator[LocalNode]:
 
 
 @pytest.fixture
-async def way(node: LocalNode) -> AsyncIterator[Way]:
+async def proxy(node: LocalNode) -> AsyncIterator[Proxy]:
     """A network between a client and the node."""
-    async with Way(node.http) as way:
-        yield way
+    async with Proxy(node.http) as proxy:
+        yield proxy
 
 
 @pytest.fixture
@@ -56,14 +56,14 @@ async def near(node: LocalNode) -> AsyncIterator[Client]:
 
 
 @pytest.fixture
-async def far(way: Way) -> AsyncIterator[Client]:
+async def far(proxy: Proxy) -> AsyncIterator[Client]:
     """A client behind the network."""
-    async with Client(way.endpoint, policy=HURRIED) as client:
+    async with Client(proxy.endpoint, policy=HURRIED) as client:
         yield client
 
 
 async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
-    node: LocalNode, way: Way, near: Client, far: Client
+    node: LocalNode, proxy: Proxy, near: Client, far: Client
 ) -> None:
     """Again and again: the position belongs to its session."""
     async with near.session() as holder, near.session() as later, far.session() as first:
@@ -74,9 +74,9 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
         behind = asyncio.create_task(later.lock("orders").acquire())
         await until(lambda: node.parked == 2)
         for _ in range(3):
-            opened = way.opened
-            way.cut()
-            await until(lambda opened=opened: way.opened > opened and node.parked == 2)
+            opened = proxy.opened
+            proxy.cut()
+            await until(lambda opened=opened: proxy.opened > opened and node.parked == 2)
         await lock.release()
         async with asyncio.timeout(DEADLINE_S):
             await waiting
@@ -85,13 +85,13 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
 
 
 async def test_a_job_sent_into_a_forgotten_connection_arrives(
-    node: LocalNode, way: Way, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next request has the same key, and gets the same job."""
     monkeypatch.setattr(core, "POLL_MS_MOST", 100)
     waiting = asyncio.create_task(far.tube("mail").reserve(wait="1h"))
     await until(lambda: node.parked == 1)
-    way.forget()
+    proxy.forget()
     await near.tube("mail").put("hello")
     async with asyncio.timeout(DEADLINE_S):
         [job] = await waiting
@@ -100,7 +100,7 @@ async def test_a_job_sent_into_a_forgotten_connection_arrives(
 
 
 async def test_a_turn_sent_into_a_forgotten_connection_arrives(
-    node: LocalNode, way: Way, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Turns belong to no session, so no renewal reports them."""
     monkeypatch.setattr(fifos, "POLL_MS_MOST", 100)
@@ -108,7 +108,7 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
     async with near.fifo("checkout").turn() as turn:
         waiting = asyncio.create_task(far.fifo("checkout").turn().acquire())
         await until(lambda: node.parked == 1)
-        way.forget()
+        proxy.forget()
         await turn.release()
     async with asyncio.timeout(DEADLINE_S):
         await waiting
@@ -149,9 +149,9 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
     ends: list[Any] = []
     connection_made = Connection.connection_made
 
-    def served(way: Connection, transport: asyncio.BaseTransport) -> None:
+    def served(proxy: Connection, transport: asyncio.BaseTransport) -> None:
         ends.append(transport.get_extra_info("socket"))
-        connection_made(way, transport)
+        connection_made(proxy, transport)
 
     def kept(sock: Any) -> None:
         keep_alive(sock)
@@ -175,16 +175,16 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
 
 
 async def test_a_watch_leaves_a_node_that_does_not_respond_to_other_requests(
-    node: LocalNode, way: Way, near: Client
+    node: LocalNode, proxy: Proxy, near: Client
 ) -> None:
     """It continues at the next node, before its own time limit."""
-    both = f"{way.endpoint},{node.http}"
+    both = f"{proxy.endpoint},{node.http}"
     async with Client(both, policy=HURRIED) as client, near.session() as session:
         await session.lock("first").acquire()
         watching = client.watch("/locks/", after=0, silent_ms=3_600_000)
         names = [_name_of(await anext(watching))]
         await client.cluster()
-        way.forget()
+        proxy.forget()
         await session.lock("second").acquire()
         told = asyncio.create_task(anext(watching))
         async with asyncio.timeout(DEADLINE_S):
@@ -221,20 +221,20 @@ async def _hand_over(client: Client) -> None:
 
 @pytest.mark.parametrize("ask", [_open_a_session, _reserve_a_job, _watch, _hand_over])
 async def test_a_new_client_leaves_a_first_node_that_hangs(
-    node: LocalNode, way: Way, near: Client, ask: Callable[[Client], Awaitable[None]]
+    node: LocalNode, proxy: Proxy, near: Client, ask: Callable[[Client], Awaitable[None]]
 ) -> None:
     """Before the time limit of an attempt, which is longer than the TTL of its session.
 
     This also applies to a request that cannot be sent to two nodes.
     """
-    way.is_silent = True
+    proxy.is_silent = True
     async with near.session() as session:
         await session.lock("orders").acquire()
     await near.tube("mail").put("hello")
-    async with Client(f"{way.endpoint},{node.http}", policy=PATIENT) as client:
+    async with Client(f"{proxy.endpoint},{node.http}", policy=PATIENT) as client:
         async with asyncio.timeout(DEADLINE_S):
             await ask(client)
-        assert way.opened == 1
+        assert proxy.opened == 1
 
 
 async def test_a_name_is_resolved_again_if_its_address_does_not_respond(

@@ -27,15 +27,15 @@ from coterie.client.refusals import (
 from coterie.client.watching import Event
 from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
-from tests.client.voices import spoken
+from tests.client.adapter import either_client
 
 pytestmark = pytest.mark.both_loops
 
 
 @pytest.fixture(params=["asyncio", "sync"])
-async def client(request: pytest.FixtureRequest, place: ServedNode) -> AsyncIterator[Any]:
+async def client(request: pytest.FixtureRequest, served: ServedNode) -> AsyncIterator[Any]:
     """Both clients."""
-    async with spoken(request.param, place.endpoint) as client:
+    async with either_client(request.param, served.endpoint) as client:
         yield client
 
 
@@ -264,10 +264,10 @@ class Unprintable(Exception):
 
 
 async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
-    client: Any, place: ServedNode
+    client: Any, served: ServedNode
 ) -> None:
     """With release, bury, and an exception in the block. A cancellation is not a failure."""
-    tube, jobs = client.tube("mail"), place.node.machine.jobs.views
+    tube, jobs = client.tube("mail"), served.node.machine.jobs.views
     put = await tube.put("hello", dead_letter={"tube": "failed", "after": 4})
 
     def failed() -> Any:
@@ -306,21 +306,21 @@ async def test_an_invalid_dead_letter_is_rejected(client: Any, letter: Any) -> N
         await client.tube("mail").put("hello", dead_letter=letter)
 
 
-async def test_an_expired_reservation_is_lost(client: Any, place: ServedNode) -> None:
+async def test_an_expired_reservation_is_lost(client: Any, served: ServedNode) -> None:
     """`token` and the end of the block raise an error."""
     tube = client.tube("t")
     await tube.put("x", ttr="1s")
-    place.flows = False
+    served.flows = False
     [job] = await tube.reserve()
     # Only the cluster's time passes, as if this machine was suspended.
-    place.node.advance(60_000)
+    served.node.advance(60_000)
     with pytest.raises(LockLost, match="job"):
         await hold_until_lost(job)
 
 
-async def test_a_job_may_be_put_for_a_date(client: Any, place: ServedNode) -> None:
+async def test_a_job_may_be_put_for_a_date(client: Any, served: ServedNode) -> None:
     """As a datetime with a time zone, text or a number."""
-    tube, jobs = client.tube("t"), place.node.machine.jobs.views
+    tube, jobs = client.tube("t"), served.node.machine.jobs.views
     date = datetime(2038, 1, 19, 3, 14, 7, tzinfo=UTC)
     for at in (date, date.isoformat(), date.timestamp()):
         put = await tube.put("x", at=at)
@@ -337,14 +337,14 @@ async def test_a_job_may_be_put_for_a_date(client: Any, place: ServedNode) -> No
 
 @pytest.mark.parametrize("take", [DeleteJob, ReleaseJob, BuryJob])
 async def test_a_job_that_an_operator_takes_away_is_lost(
-    client: Any, place: ServedNode, take: Callable[[int, int], Command]
+    client: Any, served: ServedNode, take: Callable[[int, int], Command]
 ) -> None:
     """The next renewal reports it."""
     tube, lost = client.tube("t"), []
     await tube.put("x", ttr="1s")
 
     def handle(job: Any) -> None:
-        place.node.carry_out(take(job.id, job.token))
+        served.node.carry_out(take(job.id, job.token))
         try:
             while True:
                 job.demand()
@@ -558,7 +558,7 @@ async def test_a_batch_is_one_step(client: Any) -> None:
         assert answers[0]["status"] == 200
 
 
-async def test_locks_are_lost_with_their_session(client: Any, place: ServedNode) -> None:
+async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode) -> None:
     """Callbacks are called, every use raises an error, and so does the end of the block."""
     told: list[str] = []
     session = client.session(ttl="1s", on_state=told.append)
@@ -569,7 +569,7 @@ async def test_locks_are_lost_with_their_session(client: Any, place: ServedNode)
             await hold_until_lost(lock, end)
 
     async def end() -> None:
-        async with aio.Client(place.endpoint) as other:
+        async with aio.Client(served.endpoint) as other:
             await other.close_session(session.id)
 
     with pytest.raises(LockLost) as caught:

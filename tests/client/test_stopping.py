@@ -64,12 +64,12 @@ else:
 
 
 @pytest.fixture
-async def place() -> AsyncIterator[ServedNode]:
+async def served() -> AsyncIterator[ServedNode]:
     """A cluster with a job and a task."""
-    async with running_node() as place, Client(place.endpoint) as client:
+    async with running_node() as served, Client(served.endpoint) as client:
         await client.tube("t").put("x", ttr="1h")
         await client.pool("p").put(["x"])
-        yield place
+        yield served
 
 
 @contextlib.asynccontextmanager
@@ -92,9 +92,9 @@ async def running(program: str, *words: str) -> AsyncIterator[asyncio.subprocess
         await process.communicate()
 
 
-async def is_held(place: ServedNode, kind: str) -> bool:
+async def is_held(served: ServedNode, kind: str) -> bool:
     """Return whether the job, the task or the leadership is held."""
-    async with Client(place.endpoint) as client:
+    async with Client(served.endpoint) as client:
         if kind == "worker":
             return bool((await client.tube("t").show())["reserved"])
         if kind == "runner":
@@ -103,9 +103,9 @@ async def is_held(place: ServedNode, kind: str) -> bool:
         return await client.election("g").leader() is not None
 
 
-async def is_left(place: ServedNode, kind: str) -> bool:
+async def is_left(served: ServedNode, kind: str) -> bool:
     """Return whether the job or the task is not done yet."""
-    async with Client(place.endpoint) as client:
+    async with Client(served.endpoint) as client:
         if kind == "worker":
             return bool((await client.tube("t").show())["ready"])
         return bool((await client.pool("p").show())["task_count"])
@@ -115,49 +115,49 @@ async def is_left(place: ServedNode, kind: str) -> bool:
 @pytest.mark.parametrize("kind", ["worker", "runner"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
 async def test_work_in_progress_is_finished_after_a_signal(
-    place: ServedNode, shell: str, kind: str, number: signal.Signals
+    served: ServedNode, shell: str, kind: str, number: signal.Signals
 ) -> None:
     """Then `run` returns."""
-    async with running(PROGRAM, place.endpoint, shell, kind, "ends", "1h") as process:
+    async with running(PROGRAM, served.endpoint, shell, kind, "ends", "1h") as process:
         process.send_signal(number)
         out, err = await process.communicate(b"go on\n")
         assert (process.returncode, out, err) == (0, b"returned\n", b"")
-    assert not await is_held(place, kind)
-    assert not await is_left(place, kind)
+    assert not await is_held(served, kind)
+    assert not await is_left(served, kind)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("how", ["asyncio waits", "sync asks", "sync hangs"])
 async def test_work_is_released_after_the_grace_time(
-    place: ServedNode, kind: str, how: str
+    served: ServedNode, kind: str, how: str
 ) -> None:
     """The function is cancelled, gets an error from `demand()`, or is left in its thread."""
     shell, does = how.split()
-    async with running(PROGRAM, place.endpoint, shell, kind, does, "50ms") as process:
+    async with running(PROGRAM, served.endpoint, shell, kind, does, "50ms") as process:
         process.send_signal(signal.SIGTERM)
         out, _ = await process.communicate()
         assert (process.returncode, out) == (0, b"returned\n")
-    assert not await is_held(place, kind)
+    assert not await is_held(served, kind)
     if kind != "election":
-        assert await is_left(place, kind)
+        assert await is_left(served, kind)
 
 
 @pytest.mark.parametrize("shell", ["asyncio", "sync"])
-async def test_a_second_signal_ends_the_grace_time(place: ServedNode, shell: str) -> None:
+async def test_a_second_signal_ends_the_grace_time(served: ServedNode, shell: str) -> None:
     """The work is released immediately."""
     does = "waits" if shell == "asyncio" else "asks"
-    async with running(PROGRAM, place.endpoint, shell, "worker", does, "1h") as process:
+    async with running(PROGRAM, served.endpoint, shell, "worker", does, "1h") as process:
         process.send_signal(signal.SIGTERM)
         # Another signal, because two of the same kind may arrive as one.
         process.send_signal(signal.SIGINT)
         out, _ = await process.communicate()
         assert (process.returncode, out) == (0, b"returned\n")
-    assert await is_left(place, "worker")
+    assert await is_left(served, "worker")
 
 
-async def test_a_program_with_a_blocked_event_loop_can_be_ended(place: ServedNode) -> None:
+async def test_a_program_with_a_blocked_event_loop_can_be_ended(served: ServedNode) -> None:
     """The third signal has its default effect."""
-    async with running(PROGRAM, place.endpoint, "asyncio", "worker", "blocks", "1h") as process:
+    async with running(PROGRAM, served.endpoint, "asyncio", "worker", "blocks", "1h") as process:
         while process.returncode is None:
             process.send_signal(signal.SIGTERM)
             with contextlib.suppress(TimeoutError):
@@ -197,9 +197,9 @@ asyncio.run(main())
 """
 
 
-async def test_one_signal_stops_all_services(place: ServedNode) -> None:
+async def test_one_signal_stops_all_services(served: ServedNode) -> None:
     """Afterwards, the default handlers are restored."""
-    async with running(SEVERAL, place.endpoint) as process:
+    async with running(SEVERAL, served.endpoint) as process:
         process.send_signal(signal.SIGTERM)
         assert await process.communicate() == (b"returned\n", b"")
 
@@ -240,11 +240,11 @@ except KeyboardInterrupt:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("signals", ["own handler", "off"])
 async def test_a_program_may_handle_signals_itself(
-    place: ServedNode, kind: str, signals: str
+    served: ServedNode, kind: str, signals: str
 ) -> None:
     """An exception of its handler is raised by `run`, after the work was released."""
-    async with running(HOSTED, place.endpoint, kind, signals) as process:
+    async with running(HOSTED, served.endpoint, kind, signals) as process:
         process.send_signal(signal.SIGINT if signals == "off" else signal.SIGTERM)
         out, err = await process.communicate()
         assert (process.returncode, out, err) == (7, b"told\n", b"")
-    assert not await is_held(place, kind)
+    assert not await is_held(served, kind)

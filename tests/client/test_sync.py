@@ -42,7 +42,7 @@ def client_threads() -> int:
     return sum(thread.name == "coterie client" for thread in threading.enumerate())
 
 
-async def test_many_threads_use_one_client(place: ServedNode) -> None:
+async def test_many_threads_use_one_client(served: ServedNode) -> None:
     """The lock protects every increment."""
     count = 0
 
@@ -55,13 +55,13 @@ async def test_many_threads_use_one_client(place: ServedNode) -> None:
                     session.explain()
                     count = seen + 1
 
-    with SyncClient(place.endpoint) as client:
+    with SyncClient(served.endpoint) as client:
         await asyncio.gather(*(in_thread(work, client) for _ in range(4)))
     assert count == 12
     assert client_threads() == 0
 
 
-async def test_threads_of_one_session_take_turns(place: ServedNode) -> None:
+async def test_threads_of_one_session_take_turns(served: ServedNode) -> None:
     """They share a session, so the cluster cannot distinguish them."""
     inside = 0
 
@@ -74,7 +74,7 @@ async def test_threads_of_one_session_take_turns(place: ServedNode) -> None:
             inside -= 1
 
     def run() -> None:
-        with SyncClient(place.endpoint) as client, client.session() as session:
+        with SyncClient(served.endpoint) as client, client.session() as session:
             threads = [threading.Thread(target=work, args=(session,)) for _ in range(4)]
             for thread in threads:
                 thread.start()
@@ -84,14 +84,14 @@ async def test_threads_of_one_session_take_turns(place: ServedNode) -> None:
     await in_thread(run)
 
 
-async def test_a_session_is_lost_with_its_thread(place: ServedNode) -> None:
+async def test_a_session_is_lost_with_its_thread(served: ServedNode) -> None:
     """It is not renewed any more, although the client still exists."""
     told = threading.Event()
 
     def open_and_leave(client: SyncClient) -> SyncSession:
         return client.session(ttl="1s", on_state=lambda standing: told.set()).open()
 
-    with SyncClient(place.endpoint) as client:
+    with SyncClient(served.endpoint) as client:
         session = await in_thread(open_and_leave, client)
         assert session.state == "lost"
         assert await in_thread(told.wait, 30)
@@ -99,13 +99,13 @@ async def test_a_session_is_lost_with_its_thread(place: ServedNode) -> None:
             _ = session.token
 
 
-async def test_a_client_works_in_a_forked_child(place: ServedNode) -> None:
+async def test_a_client_works_in_a_forked_child(served: ServedNode) -> None:
     """The locks of the parent are lost in the child, and still held by the parent."""
 
     def run() -> None:
         reading, writing = os.pipe()
         with (
-            SyncClient(place.endpoint) as client,
+            SyncClient(served.endpoint) as client,
             client.session() as session,
             session.lock("orders") as lock,
         ):
@@ -131,11 +131,11 @@ async def test_a_client_works_in_a_forked_child(place: ServedNode) -> None:
     await in_thread(run)
 
 
-async def test_an_unreferenced_client_ends_its_thread(place: ServedNode) -> None:
+async def test_an_unreferenced_client_ends_its_thread(served: ServedNode) -> None:
     """Its sessions are not renewed any more."""
 
     def run() -> None:
-        client = SyncClient(place.endpoint)
+        client = SyncClient(served.endpoint)
         client.session().open()
         assert client_threads() == 1
         del client
@@ -146,9 +146,9 @@ async def test_an_unreferenced_client_ends_its_thread(place: ServedNode) -> None
         await asyncio.sleep(0.01)
 
 
-async def test_a_closed_client_raises_an_error(place: ServedNode) -> None:
+async def test_a_closed_client_raises_an_error(served: ServedNode) -> None:
     """No coroutine is left that was never awaited."""
-    client = SyncClient(place.endpoint)
+    client = SyncClient(served.endpoint)
     await in_thread(client.cluster)
     await in_thread(client.close)
     await in_thread(client.close)
@@ -156,7 +156,7 @@ async def test_a_closed_client_raises_an_error(place: ServedNode) -> None:
         client.cluster()
 
 
-async def test_a_callback_cannot_wait_for_its_own_thread(place: ServedNode) -> None:
+async def test_a_callback_cannot_wait_for_its_own_thread(served: ServedNode) -> None:
     """It would wait forever, so it gets an error."""
     raised: list[str] = []
 
@@ -170,9 +170,9 @@ async def test_a_callback_cannot_wait_for_its_own_thread(place: ServedNode) -> N
                 raised.append(str(error))
             told.set()
 
-        with SyncClient(place.endpoint) as client:
+        with SyncClient(served.endpoint) as client:
             session = client.session(ttl="1s", on_state=on_state).open()
-            with SyncClient(place.endpoint) as other:
+            with SyncClient(served.endpoint) as other:
                 other.close_session(session.id)
             told.wait(30)
 
@@ -265,25 +265,25 @@ def test_each_change_of_a_session_is_logged_once(caplog: pytest.LogCaptureFixtur
     assert all(word in text for word, text in zip(words, told, strict=True)), told
 
 
-async def test_a_coroutine_function_is_rejected_as_a_handler(place: ServedNode) -> None:
+async def test_a_coroutine_function_is_rejected_as_a_handler(served: ServedNode) -> None:
     """It would never be awaited."""
 
     async def handle(job: object) -> None:
         """A coroutine function."""
 
-    with SyncClient(place.endpoint) as client:
+    with SyncClient(served.endpoint) as client:
         with pytest.raises(TypeError, match="asyncio Client"):
             client.worker("t", handle=handle)
         with pytest.raises(TypeError, match="asyncio Client"):
             client.runner("p").task(handle)
 
 
-async def test_a_leader_in_a_thread_resigns_when_it_returns(place: ServedNode) -> None:
+async def test_a_leader_in_a_thread_resigns_when_it_returns(served: ServedNode) -> None:
     """Both callbacks are called."""
     told: list[str] = []
 
     def run() -> None:
-        with SyncClient(place.endpoint) as client:
+        with SyncClient(served.endpoint) as client:
             election = client.election(
                 "group",
                 on_elected=lambda token: told.append("elected"),
@@ -301,7 +301,7 @@ async def test_a_leader_in_a_thread_resigns_when_it_returns(place: ServedNode) -
     assert told == ["elected", "leads", "deposed"]
 
 
-async def test_calls_end_when_the_client_is_closed(place: ServedNode) -> None:
+async def test_calls_end_when_the_client_is_closed(served: ServedNode) -> None:
     """No thread waits forever, and no coroutine is left unawaited."""
 
     def ask(client: SyncClient) -> str:
@@ -312,7 +312,7 @@ async def test_calls_end_when_the_client_is_closed(place: ServedNode) -> None:
             return str(error)
 
     for _ in range(20):
-        client = SyncClient(place.endpoint)
+        client = SyncClient(served.endpoint)
         asking = [asyncio.create_task(in_thread(ask, client)) for _ in range(3)]
         await in_thread(client.cluster)
         await in_thread(client.close)
@@ -322,11 +322,11 @@ async def test_calls_end_when_the_client_is_closed(place: ServedNode) -> None:
         }
 
 
-async def test_a_stop_before_the_start_takes_effect(place: ServedNode) -> None:
+async def test_a_stop_before_the_start_takes_effect(served: ServedNode) -> None:
     """Such as one from an early signal."""
 
     def run() -> None:
-        with SyncClient(place.endpoint) as client:
+        with SyncClient(served.endpoint) as client:
             worker = client.worker("t", handle=lambda job: None)
             worker.stop()
             worker.run()
@@ -334,9 +334,9 @@ async def test_a_stop_before_the_start_takes_effect(place: ServedNode) -> None:
     await asyncio.wait_for(in_thread(run), 60)
 
 
-async def test_a_session_belongs_to_the_thread_that_opens_it(place: ServedNode) -> None:
+async def test_a_session_belongs_to_the_thread_that_opens_it(served: ServedNode) -> None:
     """Not to the thread that created it."""
-    with SyncClient(place.endpoint) as client:
+    with SyncClient(served.endpoint) as client:
         session = client.session(ttl="1s")
         await in_thread(session.open)
         assert session.state == "lost"
@@ -344,7 +344,7 @@ async def test_a_session_belongs_to_the_thread_that_opens_it(place: ServedNode) 
             _ = session.token
 
 
-async def test_a_client_closed_by_another_thread_is_a_loss(place: ServedNode) -> None:
+async def test_a_client_closed_by_another_thread_is_a_loss(served: ServedNode) -> None:
     """The block raises `LockLost`, and not an error about the closed client."""
     inside = threading.Event()
     closed = threading.Event()
@@ -355,7 +355,7 @@ async def test_a_client_closed_by_another_thread_is_a_loss(place: ServedNode) ->
             closed.wait(30)
             _ = lock.token
 
-    client = SyncClient(place.endpoint)
+    client = SyncClient(served.endpoint)
     working = asyncio.create_task(in_thread(work, client))
     await asyncio.to_thread(inside.wait, 30)
     await in_thread(client.close)
@@ -380,11 +380,11 @@ if sys.argv[2] == "watching":
 
 @pytest.mark.parametrize("how", ["idle", "watching"])
 async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_locks(
-    place: ServedNode, how: str
+    served: ServedNode, how: str
 ) -> None:
     """Although their TTL is an hour, and a watch is open."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-W", "error", "-c", LEFT_OPEN, place.endpoint, how),
+        *(sys.executable, "-W", "error", "-c", LEFT_OPEN, served.endpoint, how),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         cwd=REPOSITORY,
@@ -394,7 +394,7 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
     assert await process.stdout.readline() == b"ready\n"
 
     async def something_happens() -> None:
-        async with Client(place.endpoint) as client:
+        async with Client(served.endpoint) as client:
             while True:
                 async with client.session() as session, session.lock("other"):
                     await asyncio.sleep(0.01)
@@ -405,7 +405,7 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
     with contextlib.suppress(asyncio.CancelledError):
         await happening
     assert (process.returncode, said) == (0, b"")
-    async with Client(place.endpoint) as client:
+    async with Client(served.endpoint) as client:
         while (await client.lock("left")).holders:
             await asyncio.sleep(0.01)
 
@@ -463,7 +463,7 @@ for _ in range(3):
     assert done.stderr == b""
 
 
-async def test_on_state_is_called_if_a_use_notices_the_loss_first(place: ServedNode) -> None:
+async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: ServedNode) -> None:
     """The use reads the clock before the timer does."""
     told: list[str] = []
     ahead_ms = 0
@@ -479,7 +479,7 @@ async def test_on_state_is_called_if_a_use_notices_the_loss_first(place: ServedN
 
     def run() -> None:
         with (
-            SyncClient(place.endpoint, clock=lambda: now_ms() + ahead_ms) as client,
+            SyncClient(served.endpoint, clock=lambda: now_ms() + ahead_ms) as client,
             pytest.raises(LockLost),
         ):
             use(client)

@@ -27,9 +27,9 @@ from tests.polling import until
 
 
 @pytest.fixture
-async def client(place: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[Client]:
     """A client of this cluster."""
-    async with Client(place.endpoint) as client:
+    async with Client(served.endpoint) as client:
         yield client
 
 
@@ -54,14 +54,14 @@ async def awaits_cancelled(_: object) -> None:
     await task
 
 
-class Strange(BaseException):
+class UncaughtError(BaseException):
     """A `BaseException`, which handlers of errors do not catch."""
 
 
 async def raises_strange(_: object) -> None:
     """Raise it after a pause."""
     await asyncio.sleep(0)
-    raise Strange("out of luck")
+    raise UncaughtError("out of luck")
 
 
 class TestWorker:
@@ -146,7 +146,7 @@ class TestWorker:
         assert await tube.reserve() == []
 
     async def test_a_handler_is_cancelled_if_its_reservation_is_lost(
-        self, client: Client, place: ServedNode
+        self, client: Client, served: ServedNode
     ) -> None:
         """`on_lost` is called."""
         tube = client.tube("t")
@@ -164,7 +164,7 @@ class TestWorker:
         worker = client.worker("t", handle=handle, on_lost=lambda job: lost.append(job.id))
         working = asyncio.create_task(worker.run())
         await begun.wait()
-        place.node.advance(60_000)
+        served.node.advance(60_000)
         await working
         assert len(lost) == 1
 
@@ -435,7 +435,7 @@ class TestRunner:
         assert done == ["a"]
 
     async def test_a_runner_opens_a_new_session_after_a_loss(
-        self, client: Client, place: ServedNode
+        self, client: Client, served: ServedNode
     ) -> None:
         """The tasks in progress are cancelled and not finished."""
         pool = client.pool("p")
@@ -470,7 +470,7 @@ class TestRunner:
         assert (await pool.show())["task_count"] == 0
 
     async def test_a_failing_task_is_not_retried_immediately(
-        self, place: ServedNode, client: Client
+        self, served: ServedNode, client: Client
     ) -> None:
         """The pause gets longer each time."""
         pool = client.pool("p")
@@ -484,7 +484,7 @@ class TestRunner:
             raise ValueError("never")
 
         await runner.run()
-        released = [each for each in place.node.taken if isinstance(each, ReleaseTasks)]
+        released = [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
         assert [each.delay_ms for each in released] == [20, 40, 80, 160]
         assert (await pool.show())["task_count"] == 1
 
@@ -842,10 +842,10 @@ class Delayed(Client):
         return answer if not self.is_before else await super().call(request, **patience)
 
 
-async def test_a_touch_refused_after_the_end_is_not_a_loss(place: ServedNode) -> None:
+async def test_a_touch_refused_after_the_end_is_not_a_loss(served: ServedNode) -> None:
     """The job was deleted, and the response has not arrived when a touch is refused."""
     told: list[str] = []
-    async with Delayed(place.endpoint, "/delete") as client:
+    async with Delayed(served.endpoint, "/delete") as client:
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
         [job] = await tube.reserve(on_state=told.append)
@@ -861,12 +861,12 @@ async def test_a_touch_refused_after_the_end_is_not_a_loss(place: ServedNode) ->
     assert job.state == "free"
 
 
-async def test_a_cancelled_reserve_releases_its_jobs(place: ServedNode) -> None:
+async def test_a_cancelled_reserve_releases_its_jobs(served: ServedNode) -> None:
     """It was cancelled while it checked the remaining time of a job."""
-    async with Delayed(place.endpoint, "/touch", is_before=True) as client:
+    async with Delayed(served.endpoint, "/touch", is_before=True) as client:
         tube = client.tube("t")
         reserving = asyncio.create_task(tube.reserve(wait="1m"))
-        async with Client(place.endpoint) as other:
+        async with Client(served.endpoint) as other:
 
             async def waits() -> bool:
                 return bool((await other.tube("t").show())["waiting"])
@@ -874,7 +874,7 @@ async def test_a_cancelled_reserve_releases_its_jobs(place: ServedNode) -> None:
             await until(waits)
             client.skipped_ms = 300
             await other.tube("t").put("x", ttr="1s")
-            place.flows = False
+            served.flows = False
             await client.reached.wait()
             reserving.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -884,12 +884,12 @@ async def test_a_cancelled_reserve_releases_its_jobs(place: ServedNode) -> None:
                 return bool((await other.tube("t").show())["ready"] == 1)
 
             await until(is_ready)
-            place.flows = True
+            served.flows = True
 
 
-async def test_an_unknown_ticket_does_not_block_the_queue(place: ServedNode) -> None:
+async def test_an_unknown_ticket_does_not_block_the_queue(served: ServedNode) -> None:
     """The request was cancelled before its response arrived."""
-    async with Delayed(place.endpoint, "/fifos/f/tickets") as client:
+    async with Delayed(served.endpoint, "/fifos/f/tickets") as client:
         fifo = client.fifo("f")
         await fifo.create(accept_timeout="1h", wait_timeout="1h")
         taking = asyncio.create_task(fifo.turn().acquire())
@@ -898,11 +898,11 @@ async def test_an_unknown_ticket_does_not_block_the_queue(place: ServedNode) -> 
         with pytest.raises(asyncio.CancelledError):
             await taking
         client.may_go_on.set()
-        async with Client(place.endpoint) as other, other.fifo("f").turn(wait="1m") as turn:
+        async with Client(served.endpoint) as other, other.fifo("f").turn(wait="1m") as turn:
             assert turn.token
 
 
-async def test_tasks_in_progress_continue_without_a_leader(place: ServedNode) -> None:
+async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -> None:
     """The session is not lost."""
 
     class Deaf(Client):
@@ -916,7 +916,7 @@ async def test_tasks_in_progress_continue_without_a_leader(place: ServedNode) ->
             return await super().call(request, **patience)
 
     said: list[Exception] = []
-    async with Deaf(place.endpoint) as client:
+    async with Deaf(served.endpoint) as client:
         await client.pool("p").put(["one"])
         begun, may_end = asyncio.Event(), asyncio.Event()
         runner = client.runner("p", tick="10ms", on_error=lambda _, error: said.append(error))
@@ -977,11 +977,11 @@ async def test_an_invalid_candidacy_raises_an_error(client: Client) -> None:
 
 
 async def test_closing_the_client_does_not_cancel_a_task_that_ends_its_turn(
-    place: ServedNode, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the background task is cancelled."""
     monkeypatch.setattr(base_client, "CLOSE_TIMEOUT_MS", 1)
-    async with Delayed(place.endpoint, "/done") as client:
+    async with Delayed(served.endpoint, "/done") as client:
         await client.fifo("f").create(done_timeout="1h")
         turn = client.fifo("f").turn()
         await turn.acquire()

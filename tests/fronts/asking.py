@@ -21,7 +21,7 @@ S = TypeVar("S", bound=FrontServer)
 
 
 @dataclass(frozen=True, slots=True)
-class Got:
+class FrontResponse:
     """One response."""
 
     status: int
@@ -34,7 +34,7 @@ class Got:
         return self.status, self.body.decode()
 
 
-class Asker:
+class FrontClient:
     """Sends requests to a front, without changing paths or following redirects."""
 
     def __init__(self, front: Front, node: Any, session: aiohttp.ClientSession):
@@ -42,19 +42,19 @@ class Asker:
         self.node = node
         self.address = front.addresses[0]
         self._session = session
-        self._asked: list[asyncio.Task[Got]] = []
+        self._asked: list[asyncio.Task[FrontResponse]] = []
 
-    async def get(self, path: str, **more: Any) -> Got:
+    async def get(self, path: str, **more: Any) -> FrontResponse:
         """Send a GET request."""
         return await self.call("GET", path, **more)
 
-    async def call(self, method: str, path: str, **more: Any) -> Got:
+    async def call(self, method: str, path: str, **more: Any) -> FrontResponse:
         """Send a request."""
         url = yarl.URL(f"http://{self.address[0]}:{self.address[1]}{path}", encoded=True)
         async with self._session.request(method, url, allow_redirects=False, **more) as response:
-            return Got(response.status, response.headers, await response.read())
+            return FrontResponse(response.status, response.headers, await response.read())
 
-    async def begin(self, path: str, *, parked: int) -> asyncio.Task[Got]:
+    async def begin(self, path: str, *, parked: int) -> asyncio.Task[FrontResponse]:
         """Send a GET request that waits; return when this number of requests is waiting."""
         asked = asyncio.create_task(self.get(path))
         self._asked.append(asked)
@@ -79,11 +79,11 @@ async def started(server: S, tls: ssl.SSLContext | None = None) -> AsyncIterator
 
 
 @contextlib.asynccontextmanager
-async def asking(front: Front, node: Any) -> AsyncIterator[Asker]:
+async def asking(front: Front, node: Any) -> AsyncIterator[FrontClient]:
     """Start a front, and yield a client."""
     connector = aiohttp.TCPConnector(limit=0)
     async with started(front), aiohttp.ClientSession(connector=connector) as session:
-        asker = Asker(front, node, session)
+        asker = FrontClient(front, node, session)
         try:
             yield asker
         finally:

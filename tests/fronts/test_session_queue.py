@@ -39,7 +39,7 @@ from coterie.gateway import passes
 from coterie.node import config
 from coterie.node.clock import wall_ms
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import Asker, asking
+from tests.fronts.asking import FrontClient, asking
 from tests.fronts.context import context_of
 from tests.gateway.solo_node import SoloNode
 from tests.polling import until
@@ -56,7 +56,7 @@ VECTOR = (
 )
 
 
-class Wall:
+class WallClock:
     """A wall clock that the test sets."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class Wall:
 
 
 def front(
-    node: Any, wall: Wall, *, size: int = 2, interval_ms: int = 30_000, active: int = 2
+    node: Any, wall: WallClock, *, size: int = 2, interval_ms: int = 30_000, active: int = 2
 ) -> SessionQueueFront:
     """Return a front with these settings."""
     settings = SetRoom(ROOM, size, interval_ms, active, CHECK_EVERY_MS, only_new=True)
@@ -75,27 +75,27 @@ def front(
 
 
 @pytest.fixture
-def wall() -> Wall:
+def wall() -> WallClock:
     """2023-11-14, until the test changes it."""
-    return Wall()
+    return WallClock()
 
 
 @pytest.fixture
-async def api(wall: Wall) -> AsyncIterator[Asker]:
+async def api(wall: WallClock) -> AsyncIterator[FrontClient]:
     """Yield a front and its client, with a node whose time the test controls."""
     node = LocalNode()
     async with asking(front(node, wall), node) as asker:
         yield asker
 
 
-async def joined(api: Asker) -> str:
+async def joined(api: FrontClient) -> str:
     """Join, and return the token."""
     got = await api.call("POST", "/join")
     assert got.status == 200, got
     return str(json.loads(got.body)["token"])
 
 
-async def status(api: Asker, token: str) -> tuple[int, str]:
+async def status(api: FrontClient, token: str) -> tuple[int, str]:
     """Return the position and the status."""
     got = await api.get("/status", headers={"Authorization": f"Bearer {token}"})
     assert got.status == 200, got
@@ -103,7 +103,7 @@ async def status(api: Asker, token: str) -> tuple[int, str]:
     return body["position"], body["status"]
 
 
-async def statuses(api: Asker, tokens: list[str]) -> list[str]:
+async def statuses(api: FrontClient, tokens: list[str]) -> list[str]:
     """Return the status of several positions."""
     return [(await status(api, token))[1] for token in tokens]
 
@@ -121,7 +121,9 @@ def signed(claims: dict[str, Any] | bytes, header: object = None, key: bytes = K
 
 
 class TestJoin:
-    async def test_returns_signed_positions_in_order(self, api: Asker, wall: Wall) -> None:
+    async def test_returns_signed_positions_in_order(
+        self, api: FrontClient, wall: WallClock
+    ) -> None:
         """As JSON with a newline, starting from 1."""
         for position in range(1, 4):
             got = await api.call("POST", "/join")
@@ -133,30 +135,30 @@ class TestJoin:
         assert await joined(api) == issue(4, NOW_S + 5, KEY)
 
     @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "OPTIONS"])
-    async def test_accepts_only_post(self, api: Asker, method: str) -> None:
+    async def test_accepts_only_post(self, api: FrontClient, method: str) -> None:
         got = await api.call(method, "/join")
         assert (got.status, got.headers["Allow"]) == (405, "POST")
         assert got.headers["Content-Type"] == TEXT
         assert got.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
 
-    async def test_ignores_the_body(self, api: Asker) -> None:
+    async def test_ignores_the_body(self, api: FrontClient) -> None:
         got = await api.call("POST", "/join", data=b"\xff" * 100_000)
         assert got.status == 200
 
-    async def test_creates_the_room_once(self, api: Asker) -> None:
+    async def test_creates_the_room_once(self, api: FrontClient) -> None:
         """Even with concurrent requests."""
         tokens = await asyncio.gather(*(joined(api) for _ in range(20)))
         assert len(set(tokens)) == 20
         info = api.node.machine.rooms.view(ROOM, api.node.now_ms())
         assert (info.joined, info.window_size, info.active_windows) == (20, 2, 2)
 
-    async def test_creates_a_deleted_room_again(self, api: Asker) -> None:
+    async def test_creates_a_deleted_room_again(self, api: FrontClient) -> None:
         await joined(api)
         await api.front._client.execute(DeleteRoom(ROOM))  # type: ignore[attr-defined]
         assert await joined(api) == issue(1, NOW_S, KEY)
 
     async def test_without_a_room_there_is_no_token(
-        self, api: Asker, monkeypatch: pytest.MonkeyPatch
+        self, api: FrontClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """The reason is in the log."""
         monkeypatch.setattr(limits, "ROOMS_MAX", 0)
@@ -167,12 +169,12 @@ class TestJoin:
 
 
 class TestWindow:
-    async def test_the_first_are_active_and_the_others_wait(self, api: Asker) -> None:
+    async def test_the_first_are_active_and_the_others_wait(self, api: FrontClient) -> None:
         """As many as the size of the window."""
         tokens = [await joined(api) for _ in range(4)]
         assert await statuses(api, tokens) == ["active", "active", "waiting", "waiting"]
 
-    async def test_the_window_moves(self, api: Asker) -> None:
+    async def test_the_window_moves(self, api: FrontClient) -> None:
         """A position is waiting, active for two windows, and then expired."""
         tokens = [await joined(api) for _ in range(9)]
         windows = []
@@ -182,7 +184,7 @@ class TestWindow:
             api.node.advance(30_000)
         assert windows == ["aaaawwwww", "eeaaaawww", "eeeeaaaaw", "eeeeeeaaa", "eeeeeeaaa"]
 
-    async def test_the_first_step_needs_no_interval(self, api: Asker) -> None:
+    async def test_the_first_step_needs_no_interval(self, api: FrontClient) -> None:
         """Only the next check, every three seconds."""
         tokens = [await joined(api) for _ in range(3)]
         api.node.advance(CHECK_EVERY_MS - 1)
@@ -190,7 +192,7 @@ class TestWindow:
         api.node.advance(1)
         assert await statuses(api, tokens) == ["active", "active", "active"]
 
-    async def test_the_next_step_is_immediate_after_an_idle_time(self, api: Asker) -> None:
+    async def test_the_next_step_is_immediate_after_an_idle_time(self, api: FrontClient) -> None:
         """At the next check."""
         tokens = [await joined(api) for _ in range(3)]
         api.node.advance(CHECK_EVERY_MS + 10 * 30_000 + 1_000)
@@ -201,7 +203,7 @@ class TestWindow:
         api.node.advance(1)
         assert await statuses(api, tokens) == ["expired"] * 2 + ["active"] * 3
 
-    async def test_the_shortest_interval_is_three_seconds(self, wall: Wall) -> None:
+    async def test_the_shortest_interval_is_three_seconds(self, wall: WallClock) -> None:
         """The time between two checks."""
         node = LocalNode()
         async with asking(front(node, wall, size=1, interval_ms=1, active=9), node) as api:
@@ -213,7 +215,7 @@ class TestWindow:
 
 class TestStatus:
     @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
-    async def test_accepts_every_method(self, api: Asker, method: str) -> None:
+    async def test_accepts_every_method(self, api: FrontClient, method: str) -> None:
         """The position is an integer, and the order of fields is fixed."""
         token = await joined(api)
         got = await api.call(method, "/status", headers={"Authorization": f"Bearer {token}"})
@@ -221,19 +223,21 @@ class TestStatus:
         assert got.headers["Content-Type"] == "application/json"
 
     @pytest.mark.parametrize("form", ["Bearer {}", "Bearer{}", "Bearer   {}  ", "{}"])
-    async def test_accepts_a_token_with_or_without_bearer(self, api: Asker, form: str) -> None:
+    async def test_accepts_a_token_with_or_without_bearer(
+        self, api: FrontClient, form: str
+    ) -> None:
         token = await joined(api)
         got = await api.get("/status", headers={"Authorization": form.format(token)})
         assert got.status == 200
 
     @pytest.mark.parametrize("form", ["bearer {}", "BEARER {}", "Basic {}", "BearerBearer {}"])
-    async def test_other_schemes_are_invalid(self, api: Asker, form: str) -> None:
+    async def test_other_schemes_are_invalid(self, api: FrontClient, form: str) -> None:
         """The comparison is case-sensitive."""
         token = await joined(api)
         got = await api.get("/status", headers={"Authorization": form.format(token)})
         assert got.said == (400, "invalid token\n")
 
-    async def test_needs_the_header(self, api: Asker) -> None:
+    async def test_needs_the_header(self, api: FrontClient) -> None:
         """400, not 401."""
         for headers in ({}, {"Authorization": ""}):
             got = await api.get("/status", headers=headers)
@@ -241,7 +245,9 @@ class TestStatus:
             assert got.headers["X-Content-Type-Options"] == "nosniff"
             assert "WWW-Authenticate" not in got.headers
 
-    async def test_a_token_expires_after_three_hours(self, api: Asker, wall: Wall) -> None:
+    async def test_a_token_expires_after_three_hours(
+        self, api: FrontClient, wall: WallClock
+    ) -> None:
         """Exactly."""
         token = await joined(api)
         wall.now_ms += 10_800_000 - 1
@@ -250,7 +256,7 @@ class TestStatus:
         got = await api.get("/status", headers={"Authorization": token})
         assert got.said == (400, "invalid token\n")
 
-    async def test_accepts_positions_from_another_server(self, api: Asker) -> None:
+    async def test_accepts_positions_from_another_server(self, api: FrontClient) -> None:
         """And creates the room."""
         for position, word in ((1, "active"), (2, "active"), (3, "waiting"), (0, "active")):
             assert await status(api, issue(position, NOW_S, KEY)) == (position, word)
@@ -259,14 +265,14 @@ class TestStatus:
 
 
 class TestProbes:
-    async def test_livez_always_succeeds(self, api: Asker) -> None:
+    async def test_livez_always_succeeds(self, api: FrontClient) -> None:
         api.node.leader = None
         for method in ("GET", "POST"):
             got = await api.call(method, "/livez")
             assert got.said == (200, "ok")
             assert got.headers["Content-Type"] == TEXT
 
-    async def test_readyz_needs_a_leader(self, api: Asker) -> None:
+    async def test_readyz_needs_a_leader(self, api: FrontClient) -> None:
         """It responds immediately."""
         got = await api.get("/readyz")
         assert got.said == (200, "ok")
@@ -275,7 +281,7 @@ class TestProbes:
         got = await api.get("/readyz")
         assert got.said == (503, "Redis not ready\n")
 
-    async def test_other_paths_are_not_found(self, api: Asker) -> None:
+    async def test_other_paths_are_not_found(self, api: FrontClient) -> None:
         """With the response of Go's router."""
         for path in ("/", "/join/", "/status/x", "/metrics"):
             assert (await api.call("POST", path)).said == (404, "404 page not found\n")
@@ -456,7 +462,7 @@ def test_the_window_formula(position: int, steps: int, size: int, active: int) -
 
 
 class TestCluster:
-    async def test_clients_do_not_notice_an_election(self, wall: Wall) -> None:
+    async def test_clients_do_not_notice_an_election(self, wall: WallClock) -> None:
         node = LocalNode()
         async with asking(front(node, wall), node) as api:
             node.fail_with = NoLeader("nobody leads")
@@ -465,7 +471,7 @@ class TestCluster:
             node.fail_with = None
             assert (await asked).status == 200
 
-    async def test_errors_of_the_cluster(self, wall: Wall) -> None:
+    async def test_errors_of_the_cluster(self, wall: WallClock) -> None:
         """A stopping node closes the connection instead."""
         node = LocalNode()
         context = context_of(node, wall_ms=wall, timeout_s=0.01)
@@ -480,7 +486,7 @@ class TestCluster:
             with pytest.raises(aiohttp.ClientConnectionError):
                 await api.call("POST", "/join")
 
-    async def test_other_settings_than_those_of_the_room_are_logged(self, wall: Wall) -> None:
+    async def test_other_settings_than_those_of_the_room_are_logged(self, wall: WallClock) -> None:
         """Once, with a way to change the room."""
         node = LocalNode()
         await NodeClient(node).execute(SetRoom(ROOM, 1, 5_000, 3))
@@ -494,19 +500,19 @@ class TestCluster:
         info = node.machine.rooms.view(ROOM, 0)
         assert info is not None and info.window_size == 1
 
-    async def test_equal_settings_are_not_logged(self, api: Asker) -> None:
+    async def test_equal_settings_are_not_logged(self, api: FrontClient) -> None:
         with structlog.testing.capture_logs() as logs:
             await joined(api)
             await joined(api)
         assert [log for log in logs if log["log_level"] != "debug"] == []
 
-    async def test_native_clients_can_join(self, api: Asker) -> None:
+    async def test_native_clients_can_join(self, api: FrontClient) -> None:
         """It is the same room."""
         await joined(api)
         await api.front._client.execute(JoinRoom(ROOM))  # type: ignore[attr-defined]
         assert await joined(api) == issue(3, NOW_S, KEY)
 
-    async def test_settings_from_the_environment(self, wall: Wall) -> None:
+    async def test_settings_from_the_environment(self, wall: WallClock) -> None:
         """As in the original; without its secret, the key is derived from that of the cluster."""
         environ = {
             "PORT": "3000",
@@ -527,7 +533,7 @@ class TestCluster:
                 assert (info.window_size, info.window_interval_ms) == (1, 1)
                 assert info.active_windows == limits.ACTIVE_WINDOWS_MAX
 
-    async def test_with_a_real_node(self, tmp_path: Path, wall: Wall) -> None:
+    async def test_with_a_real_node(self, tmp_path: Path, wall: WallClock) -> None:
         """With replication, journal and snapshots."""
         solo = SoloNode(tmp_path)
         try:
@@ -552,7 +558,7 @@ def test_damaged_requests_do_not_affect_others(header: bytes, cut: int, junk: by
 
     async def run() -> None:
         node = LocalNode()
-        async with asking(front(node, Wall()), node) as api:
+        async with asking(front(node, WallClock()), node) as api:
             head = b"GET /status HTTP/1.1\r\nHost: x\r\nAuthorization: " + header + b"\r\n\r\n"
             data = head + junk
             reader, writer = await asyncio.open_connection(*api.address)

@@ -35,7 +35,7 @@ from coterie.fronts import sync
 from coterie.fronts.sync import SyncFront, parse_uuid
 from coterie.node import config
 from coterie.testing.local_node import LocalNode
-from tests.fronts.asking import Asker, asking
+from tests.fronts.asking import FrontClient, asking
 from tests.fronts.context import context_of
 from tests.gateway.solo_node import SoloNode
 from tests.polling import until
@@ -47,7 +47,7 @@ NOBODY = "11111111-2222-4333-8444-555555555555"
 
 
 @pytest.fixture
-async def api() -> AsyncIterator[Asker]:
+async def api() -> AsyncIterator[FrontClient]:
     """Yield a front and its client, with a node whose time the test controls."""
     node = LocalNode()
     async with asking(SyncFront(context_of(node)), node) as asker:
@@ -55,42 +55,42 @@ async def api() -> AsyncIterator[Asker]:
 
 
 @pytest.fixture
-async def strict() -> AsyncIterator[Asker]:
+async def strict() -> AsyncIterator[FrontClient]:
     """The same with `front_sync_strict`."""
     node = LocalNode()
     async with asking(SyncFront(context_of(node), is_strict=True), node) as asker:
         yield asker
 
 
-async def made(api: Asker, query: str = "") -> str:
+async def made(api: FrontClient, query: str = "") -> str:
     """Create a queue, and return its UUID."""
     got = await api.get(f"/fifo/new{query}")
     assert got.status == 200, got
     return str(json.loads(got.body)["uuid"])
 
 
-async def taken(api: Asker, fifo: str, query: str = "") -> str:
+async def taken(api: FrontClient, fifo: str, query: str = "") -> str:
     """Take a ticket, and return its UUID."""
     got = await api.get(f"/fifo/{fifo}/ticket{query}")
     assert got.status == 200, got
     return str(json.loads(got.body)["ticket"])
 
 
-def info(api: Asker, fifo: str) -> FifoSummary:
+def info(api: FrontClient, fifo: str) -> FifoSummary:
     """Return the native view of a queue."""
     found = api.node.machine.fifos.view(fifo, api.node.now_ms())
     assert found is not None
     return found  # type: ignore[no-any-return]
 
 
-def line(api: Asker, fifo: str) -> list[tuple[str, str]]:
+def line(api: FrontClient, fifo: str) -> list[tuple[str, str]]:
     """Return the tickets and their states."""
     turns = api.node.machine.fifos.turns(fifo, api.node.now_ms())
     return [(turn.ticket, turn.state) for turn in turns.values()]
 
 
 class TestNew:
-    async def test_returns_a_uuid_of_version_4(self, api: Asker) -> None:
+    async def test_returns_a_uuid_of_version_4(self, api: FrontClient) -> None:
         """As JSON with a newline."""
         got = await api.get("/fifo/new")
         assert re.fullmatch(rb'\{"uuid":"[0-9a-f-]{36}"\}\n', got.body)
@@ -98,7 +98,7 @@ class TestNew:
         assert got.headers["Content-Type"] == "application/json"
         assert set(got.headers) == {"Content-Type", "Content-Length", "Date"}
 
-    async def test_has_the_defaults_of_the_code(self, api: Asker) -> None:
+    async def test_has_the_defaults_of_the_code(self, api: FrontClient) -> None:
         """6h, 1m, 20m and 720h; no overrides."""
         fifo = await made(api)
         assert info(api, fifo) == FifoSummary(
@@ -107,7 +107,7 @@ class TestNew:
         )  # fmt: skip
 
     @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "PATCH", "QUERY", "HEAD"])
-    async def test_accepts_every_method(self, api: Asker, method: str) -> None:
+    async def test_accepts_every_method(self, api: FrontClient, method: str) -> None:
         got = await api.call(method, "/fifo/new?wait_timeout=1s")
         assert got.status == 200
         (fifo,) = api.node.machine.fifos
@@ -131,27 +131,29 @@ class TestNew:
             ("2500000h", limits.LENGTH_MS_MAX),
         ],
     )
-    async def test_accepts_durations_and_days(self, api: Asker, text: str, ms: int) -> None:
+    async def test_accepts_durations_and_days(self, api: FrontClient, text: str, ms: int) -> None:
         """As in sync's README, 0 disables a timeout; a negative one ends immediately."""
         fifo = await made(api, f"?accept_timeout={text}")
         assert info(api, fifo).accept_timeout_ms == ms
 
     @pytest.mark.parametrize(("text", "ms"), [("0", 1), ("-1h", 1), ("1s", 1_000), ("", 60_000)])
-    async def test_strict_zero_ends_immediately(self, strict: Asker, text: str, ms: int) -> None:
+    async def test_strict_zero_ends_immediately(
+        self, strict: FrontClient, text: str, ms: int
+    ) -> None:
         """As in the code."""
         fifo = await made(strict, f"?accept_timeout={text}")
         assert info(strict, fifo).accept_timeout_ms == ms
 
-    async def test_strict_durations_have_no_days(self, strict: Asker) -> None:
+    async def test_strict_durations_have_no_days(self, strict: FrontClient) -> None:
         got = await strict.get("/fifo/new?done_timeout=2d")
         assert got.said == (400, "invalid done timeout\n")
 
-    async def test_an_unused_queue_lives_for_five_minutes(self, strict: Asker) -> None:
+    async def test_an_unused_queue_lives_for_five_minutes(self, strict: FrontClient) -> None:
         """The interval in which the original destroys unused queues."""
         fifo = await made(strict, "?unused_destroy_timeout=0")
         assert info(strict, fifo).unused_destroy_timeout_ms == sync.COLLECT_EVERY_MS
 
-    async def test_reports_the_first_invalid_timeout(self, api: Asker) -> None:
+    async def test_reports_the_first_invalid_timeout(self, api: FrontClient) -> None:
         names = ["wait", "accept", "done", "unused_destroy"]
         query = "&".join(f"{name}_timeout=soon" for name in reversed(names))
         for name in names:
@@ -166,13 +168,13 @@ class TestNew:
         ("text", "allowed"), [("true", True), ("True", False), ("1", False), ("", False)]
     )
     async def test_overrides_are_allowed_only_by_true(
-        self, api: Asker, text: str, allowed: bool
+        self, api: FrontClient, text: str, allowed: bool
     ) -> None:
         fifo = await made(api, f"?allow_overrides={text}")
         assert info(api, fifo).allow_overrides is allowed
 
     @pytest.mark.parametrize("head", ["name*0*", "(" * 9_000])
-    async def test_an_invalid_form_is_ignored(self, api: Asker, head: str) -> None:
+    async def test_an_invalid_form_is_ignored(self, api: FrontClient, head: str) -> None:
         """Only the query is used, as in Go."""
         form = f"--X\r\nContent-Disposition: form-data; {head}\r\n\r\n1s\r\n--X--"
         headers = {"Content-Type": "multipart/form-data; boundary=X"}
@@ -181,7 +183,7 @@ class TestNew:
         (fifo,) = api.node.machine.fifos
         assert fifo.wait_timeout_ms == 2_000
 
-    async def test_a_form_overrides_the_query(self, api: Asker) -> None:
+    async def test_a_form_overrides_the_query(self, api: FrontClient) -> None:
         """As in FormValue."""
         data = {"wait_timeout": "7s", "allow_overrides": "true"}
         got = await api.call("POST", "/fifo/new?wait_timeout=1s&done_timeout=2s", data=data)
@@ -191,14 +193,14 @@ class TestNew:
         assert info(api, fifo).allow_overrides
 
     async def test_too_many_queues_are_a_database_error(
-        self, api: Asker, monkeypatch: pytest.MonkeyPatch
+        self, api: FrontClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "FIFOS_MAX", 0)
         assert (await api.get("/fifo/new")).said == (500, "db create failed\n")
 
 
 class TestTicket:
-    async def test_the_first_ticket_is_notified(self, api: Asker) -> None:
+    async def test_the_first_ticket_is_notified(self, api: FrontClient) -> None:
         """Without a waiting client."""
         fifo = await made(api)
         got = await api.get(f"/fifo/{fifo}/ticket")
@@ -210,17 +212,17 @@ class TestTicket:
         assert line(api, fifo) == [(first, "notified"), (second, "waiting")]
 
     @pytest.mark.parametrize("text", ["nonsense", "1", NOBODY[:-1], f"{NOBODY}0", "%20", "%ff"])
-    async def test_an_invalid_uuid_is_a_bad_request(self, api: Asker, text: str) -> None:
+    async def test_an_invalid_uuid_is_a_bad_request(self, api: FrontClient, text: str) -> None:
         assert (await api.get(f"/fifo/{text}/ticket")).said == (400, "invalid uuid\n")
 
-    async def test_an_unknown_queue_is_not_found(self, api: Asker) -> None:
+    async def test_an_unknown_queue_is_not_found(self, api: FrontClient) -> None:
         """Before the parameters are checked."""
         got = await api.get(f"/fifo/{NOBODY}/ticket?wait_timeout=soon")
         assert got.said == (404, "fifo not found\n")
         got = await api.get(f"/fifo/{uuid.UUID(int=0)}/ticket")
         assert got.said == (404, "fifo not found\n")
 
-    async def test_any_form_of_the_queues_uuid_is_accepted(self, api: Asker) -> None:
+    async def test_any_form_of_the_queues_uuid_is_accepted(self, api: FrontClient) -> None:
         """As in google/uuid."""
         fifo = await made(api)
         bare = fifo.replace("-", "")
@@ -228,7 +230,7 @@ class TestTicket:
             assert (await api.get(f"/fifo/{text}/ticket")).status == 200
         assert info(api, fifo).length == 5
 
-    async def test_its_own_timeouts_are_used_if_allowed(self, api: Asker) -> None:
+    async def test_its_own_timeouts_are_used_if_allowed(self, api: FrontClient) -> None:
         """The first invalid one is reported."""
         fifo = await made(api, "?allow_overrides=true")
         ticket = await taken(api, fifo, "?wait_timeout=3s&accept_timeout=0&done_timeout=1d")
@@ -243,7 +245,7 @@ class TestTicket:
             assert (await api.get(f"/fifo/{fifo}/ticket?{query}")).said == (400, said)
         assert info(api, fifo).length == 1
 
-    async def test_its_own_timeouts_are_ignored_otherwise(self, api: Asker) -> None:
+    async def test_its_own_timeouts_are_ignored_otherwise(self, api: FrontClient) -> None:
         """Even if they are invalid."""
         fifo = await made(api)
         for query in ("?wait_timeout=3s", "?wait_timeout=soon&done_timeout=3s"):
@@ -252,7 +254,7 @@ class TestTicket:
             assert (found.wait_timeout_ms, found.done_timeout_ms) == (6 * HOUR_MS, 1_200_000)
 
     async def test_too_many_tickets_are_a_database_error(
-        self, api: Asker, monkeypatch: pytest.MonkeyPatch
+        self, api: FrontClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         fifo = await made(api)
         monkeypatch.setattr(limits, "TICKETS_PER_FIFO_MAX", 0)
@@ -260,7 +262,7 @@ class TestTicket:
 
 
 class TestWait:
-    async def test_the_first_ticket_is_accepted_immediately(self, api: Asker) -> None:
+    async def test_the_first_ticket_is_accepted_immediately(self, api: FrontClient) -> None:
         """With an empty body without a type; it can be repeated."""
         fifo = await made(api)
         ticket = await taken(api, fifo)
@@ -270,7 +272,7 @@ class TestWait:
             assert set(got.headers) == {"Content-Length", "Date"}
         assert line(api, fifo) == [(ticket, "accepted")]
 
-    async def test_other_tickets_wait_for_their_turn(self, api: Asker) -> None:
+    async def test_other_tickets_wait_for_their_turn(self, api: FrontClient) -> None:
         """Any number of requests for the same ticket."""
         fifo = await made(api)
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -283,7 +285,7 @@ class TestWait:
         assert {(await one).said for one in waiting} == {(200, "")}
         assert line(api, fifo) == [(second, "accepted")]
 
-    async def test_a_timeout_keeps_the_ticket(self, api: Asker) -> None:
+    async def test_a_timeout_keeps_the_ticket(self, api: FrontClient) -> None:
         """Each request gets its own 408."""
         fifo = await made(api, "?wait_timeout=30s&accept_timeout=0")
         await taken(api, fifo)
@@ -297,7 +299,7 @@ class TestWait:
             assert (await asked).said == (408, "wait timeout reached\n")
         assert line(api, fifo)[1] == (second, "waiting")
 
-    async def test_without_a_timeout_it_continues_waiting(self, api: Asker) -> None:
+    async def test_without_a_timeout_it_continues_waiting(self, api: FrontClient) -> None:
         """0 disables it."""
         fifo = await made(api, "?wait_timeout=0&accept_timeout=0&unused_destroy_timeout=1s")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -306,7 +308,7 @@ class TestWait:
         await api.get(f"/fifo/{fifo}/done/{first}")
         assert (await asked).status == 200
 
-    async def test_strict_zero_does_not_wait(self, strict: Asker) -> None:
+    async def test_strict_zero_does_not_wait(self, strict: FrontClient) -> None:
         """408, except for the first ticket."""
         fifo = await made(strict, "?wait_timeout=0")
         first, second = await taken(strict, fifo), await taken(strict, fifo)
@@ -315,7 +317,7 @@ class TestWait:
         strict.node.advance(1)
         assert (await asked).status == 408
 
-    async def test_done_on_its_own_ticket_ends_the_wait(self, api: Asker) -> None:
+    async def test_done_on_its_own_ticket_ends_the_wait(self, api: FrontClient) -> None:
         """Even before its turn."""
         fifo = await made(api)
         await taken(api, fifo)
@@ -324,7 +326,7 @@ class TestWait:
         assert (await api.get(f"/fifo/{fifo}/done/{second}")).status == 200
         assert (await asked).said == (200, "")
 
-    async def test_a_wait_before_done_is_never_too_late(self, api: Asker) -> None:
+    async def test_a_wait_before_done_is_never_too_late(self, api: FrontClient) -> None:
         """A hundred waits and a `done` in one burst."""
         fifo = await made(api)
         ticket, other = await taken(api, fifo), await taken(api, fifo)
@@ -389,7 +391,7 @@ class TestWait:
             writer.close()
 
     async def test_too_many_waits_are_a_queue_error(
-        self, api: Asker, monkeypatch: pytest.MonkeyPatch
+        self, api: FrontClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         fifo = await made(api)
         await taken(api, fifo)
@@ -400,7 +402,7 @@ class TestWait:
 
 
 class TestDone:
-    async def test_notifies_the_next_ticket(self, api: Asker) -> None:
+    async def test_notifies_the_next_ticket(self, api: FrontClient) -> None:
         """Whatever the state of the ticket was."""
         fifo = await made(api)
         tickets = [await taken(api, fifo) for _ in range(4)]
@@ -413,7 +415,7 @@ class TestDone:
             assert again.said == (404, "ticket not found\n")
         assert line(api, fifo) == [(tickets[3], "notified")]
 
-    async def test_done_takes_effect_without_its_client(self, api: Asker) -> None:
+    async def test_done_takes_effect_without_its_client(self, api: FrontClient) -> None:
         """Which may disconnect immediately."""
         fifo = await made(api)
         ticket = await taken(api, fifo)
@@ -426,19 +428,23 @@ class TestDone:
 @pytest.mark.parametrize("call", ["wait", "done"])
 class TestWaitAndDone:
     @pytest.mark.parametrize("text", ["nonsense", NOBODY[1:], "%7B", "%ff"])
-    async def test_an_invalid_uuid_is_a_bad_request(self, api: Asker, call: str, text: str) -> None:
+    async def test_an_invalid_uuid_is_a_bad_request(
+        self, api: FrontClient, call: str, text: str
+    ) -> None:
         got = await api.get(f"/fifo/nonsense/{call}/{text}")
         assert got.said == (400, "invalid ticket uuid\n")
         assert got.headers["Content-Type"] == TEXT
 
-    async def test_an_unknown_ticket_is_not_found(self, api: Asker, call: str) -> None:
+    async def test_an_unknown_ticket_is_not_found(self, api: FrontClient, call: str) -> None:
         """Whether the queue exists or not."""
         fifo = await made(api)
         for part in (fifo, NOBODY, "nonsense", fifo.upper(), "%0a", "%ff", "x" * 300):
             got = await api.get(f"/fifo/{part}/{call}/{NOBODY}")
             assert got.said == (404, "ticket not found\n"), part
 
-    async def test_a_ticket_of_another_queue_is_a_bad_request(self, api: Asker, call: str) -> None:
+    async def test_a_ticket_of_another_queue_is_a_bad_request(
+        self, api: FrontClient, call: str
+    ) -> None:
         """The name of the queue must be canonical, the ticket's need not."""
         fifo, other = await made(api), await made(api)
         ticket = await taken(api, fifo)
@@ -449,7 +455,9 @@ class TestWaitAndDone:
         got = await api.get(f"/fifo/{fifo}/{call}/urn:uuid:{ticket.upper()}")
         assert got.said == (200, "")
 
-    async def test_a_ticket_of_a_destroyed_queue_is_not_found(self, api: Asker, call: str) -> None:
+    async def test_a_ticket_of_a_destroyed_queue_is_not_found(
+        self, api: FrontClient, call: str
+    ) -> None:
         fifo = await made(api, "?unused_destroy_timeout=10s&accept_timeout=0")
         ticket = await taken(api, fifo)
         api.node.advance(10_000)
@@ -458,7 +466,7 @@ class TestWaitAndDone:
 
 
 class TestTimeouts:
-    async def test_a_turn_that_is_not_accepted_ends(self, api: Asker) -> None:
+    async def test_a_turn_that_is_not_accepted_ends(self, api: FrontClient) -> None:
         """The ticket is removed, and waiting for it fails."""
         fifo = await made(api, "?accept_timeout=5s")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -471,7 +479,7 @@ class TestTimeouts:
         got = await api.get(f"/fifo/{fifo}/wait/{first}")
         assert got.said == (404, "ticket not found\n")
 
-    async def test_a_turn_that_is_not_done_ends(self, api: Asker) -> None:
+    async def test_a_turn_that_is_not_done_ends(self, api: FrontClient) -> None:
         """Its timeout starts when it is accepted."""
         fifo = await made(api, "?done_timeout=8s")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -482,7 +490,7 @@ class TestTimeouts:
         got = await api.get(f"/fifo/{fifo}/done/{first}")
         assert got.said == (404, "ticket not found\n")
 
-    async def test_zero_disables_the_timeout(self, api: Asker) -> None:
+    async def test_zero_disables_the_timeout(self, api: FrontClient) -> None:
         """As in sync's README."""
         fifo = await made(api, "?accept_timeout=0&done_timeout=0&unused_destroy_timeout=0")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -491,7 +499,7 @@ class TestTimeouts:
         api.node.advance(1_000 * HOUR_MS)
         assert line(api, fifo) == [(first, "accepted"), (second, "waiting")]
 
-    async def test_an_unused_queue_is_destroyed(self, api: Asker) -> None:
+    async def test_an_unused_queue_is_destroyed(self, api: FrontClient) -> None:
         """Not while clients wait in it."""
         fifo = await made(api, "?unused_destroy_timeout=10s&accept_timeout=0")
         first, second = await taken(api, fifo), await taken(api, fifo)
@@ -530,7 +538,7 @@ class TestTimeouts:
 
 
 class TestDisconnects:
-    async def test_a_disconnected_client_accepts_nothing(self, api: Asker) -> None:
+    async def test_a_disconnected_client_accepts_nothing(self, api: FrontClient) -> None:
         """Its ticket keeps its position until its timeout."""
         fifo = await made(api, "?accept_timeout=5s")
         tickets = [await taken(api, fifo) for _ in range(3)]
@@ -578,7 +586,7 @@ class TestDisconnects:
             await until(lambda: api.front.connections == 0)  # type: ignore[attr-defined]
             await api.front.stop(0.0)
 
-    async def test_a_thousand_waits(self, api: Asker) -> None:
+    async def test_a_thousand_waits(self, api: FrontClient) -> None:
         """Nothing is left of them."""
         fifo = await made(api, "?accept_timeout=0&wait_timeout=0")
         tickets = [await taken(api, fifo) for _ in range(11)]
@@ -641,7 +649,7 @@ class TestCluster:
             with pytest.raises(aiohttp.ClientConnectionError):
                 await api.get(path)
 
-    async def test_the_native_api_uses_the_same_objects(self, api: Asker) -> None:
+    async def test_the_native_api_uses_the_same_objects(self, api: FrontClient) -> None:
         """In both directions."""
         await api.front._client.execute(CreateFifo(NOBODY, 0, 0, 0, 0))  # type: ignore[attr-defined]
         ticket = await taken(api, NOBODY)
@@ -690,11 +698,11 @@ class TestRouter:
             f"/fifo/{NOBODY}/wait/{NOBODY}/x",
         ],
     )
-    async def test_other_paths_are_not_found(self, api: Asker, path: str) -> None:
+    async def test_other_paths_are_not_found(self, api: FrontClient, path: str) -> None:
         """Even with a trailing slash."""
         assert (await api.get(path)).said == (404, "404 page not found\n")
 
-    async def test_unclean_paths_are_redirected(self, api: Asker) -> None:
+    async def test_unclean_paths_are_redirected(self, api: FrontClient) -> None:
         got = await api.get("/fifo//new?wait_timeout=1s")
         assert (got.status, got.headers["Location"]) == (301, "/fifo/new?wait_timeout=1s")
 

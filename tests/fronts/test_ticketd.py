@@ -19,7 +19,7 @@ from coterie.fronts.ticketd.status import uptime
 from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode
 from coterie.wire import snapshot
-from tests.fronts.asking import Asker, Got, asking
+from tests.fronts.asking import FrontClient, FrontResponse, asking
 from tests.fronts.context import context_of
 from tests.polling import until
 from tests.walks import scaled
@@ -33,13 +33,13 @@ EMPTY = {"Name": "", "ResourceName": "", "Data": None, "Issuer": None, "Claimant
 class Ticketd:
     """A client of ticketd."""
 
-    def __init__(self, api: Asker, node: LocalNode):
+    def __init__(self, api: FrontClient, node: LocalNode):
         self.api = api
         self.node = node
         # Immediately after a sweep, so that the time of the next one is known.
         node.advance(SWEEP_MS - node.now_ms() % SWEEP_MS + 1)
 
-    async def call(self, method: str, path: str, **more: Any) -> Got:
+    async def call(self, method: str, path: str, **more: Any) -> FrontResponse:
         return await self.api.call(method, f"/api/v1{path}", **more)
 
     async def good(self, method: str, path: str, **more: Any) -> Any:

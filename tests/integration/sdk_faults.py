@@ -66,7 +66,7 @@ class Margin(msgspec.Struct, frozen=True):
     ended: int
 
 
-class Ways:
+class Proxies:
     """Proxies to all nodes, which can delay or drop all data.
 
     Attributes:
@@ -83,7 +83,7 @@ class Ways:
         self.endpoints: dict[str, str] = {}
         self.delay: Callable[[], float] = float
 
-    async def __aenter__(self) -> Ways:
+    async def __aenter__(self) -> Proxies:
         for name in NAMES:
             self._open[name].set()
 
@@ -232,30 +232,30 @@ def direct(cluster: Cluster) -> list[str]:
 # Margins.
 
 
-async def cut_off(cluster: Cluster, ways: Ways, held: Witness, ttl_ms: int) -> None:
+async def cut_off(cluster: Cluster, proxies: Proxies, held: Witness, ttl_ms: int) -> None:
     """Block all connections."""
     await asyncio.sleep(random.uniform(0, ttl_ms / 2_000))
-    ways.silence(*NAMES)
+    proxies.silence(*NAMES)
 
 
-async def paused(cluster: Cluster, ways: Ways, held: Witness, ttl_ms: int) -> None:
+async def paused(cluster: Cluster, proxies: Proxies, held: Witness, ttl_ms: int) -> None:
     """Pause the program for longer than its TTL."""
     await asyncio.sleep(random.uniform(0, ttl_ms / 2_000))
     held.process.send_signal(signal.SIGSTOP)
     await asyncio.sleep(1.5 * ttl_ms / 1_000)
     held.process.send_signal(signal.SIGCONT)
     # If it relied on its locks, it would use them now.
-    ways.silence(*NAMES)
+    proxies.silence(*NAMES)
 
 
-async def slowed(cluster: Cluster, ways: Ways, held: Witness, ttl_ms: int) -> None:
+async def slowed(cluster: Cluster, proxies: Proxies, held: Witness, ttl_ms: int) -> None:
     """Delay responses by up to half of the TTL, and then block them."""
-    ways.delay = lambda: random.uniform(0, ttl_ms / 2_000)
+    proxies.delay = lambda: random.uniform(0, ttl_ms / 2_000)
     await asyncio.sleep(random.uniform(0, 1.5 * ttl_ms / 1_000))
-    ways.silence(*NAMES)
+    proxies.silence(*NAMES)
 
 
-Fault = Callable[[Cluster, Ways, Witness, int], Awaitable[None]]
+Fault = Callable[[Cluster, Proxies, Witness, int], Awaitable[None]]
 MARGIN_FAULTS: dict[str, Fault] = {"cut off": cut_off, "paused": paused, "slow answers": slowed}
 
 
@@ -268,8 +268,8 @@ async def margins(
         the margins of each lost lock; none if the machine was too slow for the first renewal.
     """
     async with (
-        Ways(cluster) as ways,
-        witness(shell, list(ways.endpoints.values()), f"{ttl_ms}ms", locks=locks) as held,
+        Proxies(cluster) as proxies,
+        witness(shell, list(proxies.endpoints.values()), f"{ttl_ms}ms", locks=locks) as held,
         Client(direct(cluster), timeout_ms=120_000) as rival,
         rival.session(ttl="2m") as session,
     ):
@@ -288,7 +288,7 @@ async def margins(
 
         waiting = [asyncio.create_task(granted_ms(at)) for at in range(locks)]
         try:
-            await fault(cluster, ways, held, ttl_ms)
+            await fault(cluster, proxies, held, ttl_ms)
             granted = await asyncio.gather(*waiting)
             held.tell_to_end()
         finally:
@@ -309,7 +309,7 @@ async def margins(
 # Observations of the program.
 
 
-class Sight(msgspec.Struct, frozen=True):
+class Observations(msgspec.Struct, frozen=True):
     """The observations of a program during a fault.
 
     Attributes:
@@ -354,7 +354,7 @@ async def _calls_go_on(held: Witness, pause_s: float = 1.0) -> None:
     held.tell_to_end()
 
 
-async def leader_killed(cluster: Cluster, shell: str) -> Sight:
+async def leader_killed(cluster: Cluster, shell: str) -> Observations:
     """Kill the leader, and restart it after an election."""
     leader = await cluster.leader()
     async with witness(shell, direct(cluster), "10s", works=True) as held:
@@ -365,10 +365,10 @@ async def leader_killed(cluster: Cluster, shell: str) -> Sight:
         await _calls_go_on(held)
         [seen] = await held.seen()
     await cluster.start(leader)
-    return Sight(seen, fault_ms, whole_ms)
+    return Observations(seen, fault_ms, whole_ms)
 
 
-async def handed_over(cluster: Cluster, shell: str) -> Sight:
+async def handed_over(cluster: Cluster, shell: str) -> Observations:
     """Transfer leadership."""
     leader = await cluster.leader()
     to = next(name for name in NAMES if name != leader)
@@ -379,22 +379,22 @@ async def handed_over(cluster: Cluster, shell: str) -> Sight:
         whole_ms = now_ms()
         await _calls_go_on(held)
         [seen] = await held.seen()
-    return Sight(seen, fault_ms, whole_ms)
+    return Observations(seen, fault_ms, whole_ms)
 
 
-async def partitioned(cluster: Cluster, shell: str) -> Sight:
+async def partitioned(cluster: Cluster, shell: str) -> Observations:
     """Block all connections of the program permanently."""
     async with (
-        Ways(cluster) as ways,
-        witness(shell, list(ways.endpoints.values()), "4s", works=True) as held,
+        Proxies(cluster) as proxies,
+        witness(shell, list(proxies.endpoints.values()), "4s", works=True) as held,
     ):
         fault_ms = now_ms()
-        ways.silence(*NAMES)
+        proxies.silence(*NAMES)
         [seen] = await held.seen()
-    return Sight(seen, fault_ms, None)
+    return Observations(seen, fault_ms, None)
 
 
-async def stopped(cluster: Cluster, shell: str) -> Sight:
+async def stopped(cluster: Cluster, shell: str) -> Observations:
     """Pause the program for 1.5 TTLs."""
     async with witness(shell, direct(cluster), "2s", works=True) as held:
         fault_ms = now_ms()
@@ -403,10 +403,10 @@ async def stopped(cluster: Cluster, shell: str) -> Sight:
         whole_ms = now_ms()
         held.process.send_signal(signal.SIGCONT)
         [seen] = await held.seen()
-    return Sight(seen, fault_ms, whole_ms)
+    return Observations(seen, fault_ms, whole_ms)
 
 
-async def half_dead(cluster: Cluster, shell: str) -> Sight:
+async def half_dead(cluster: Cluster, shell: str) -> Observations:
     """Use a closed port, an unreachable address and a node that responds 503, before two working ones."""
 
     async def no_leader(request: web.Request) -> web.Response:
@@ -432,10 +432,10 @@ async def half_dead(cluster: Cluster, shell: str) -> Sight:
                 [seen] = await held.seen()
         finally:
             await runner.cleanup()
-    return Sight(seen, fault_ms, whole_ms)
+    return Observations(seen, fault_ms, whole_ms)
 
 
-async def _all_gone(cluster: Cluster, shell: str, ttl: str) -> Sight:
+async def _all_gone(cluster: Cluster, shell: str, ttl: str) -> Observations:
     async with witness(shell, direct(cluster), ttl, works=True) as held:
         fault_ms = now_ms()
         await cluster.kill9(*NAMES)
@@ -447,20 +447,20 @@ async def _all_gone(cluster: Cluster, shell: str, ttl: str) -> Sight:
         if ttl != "2s":
             await _calls_go_on(held)
         [seen] = await held.seen()
-    return Sight(seen, fault_ms, whole_ms)
+    return Observations(seen, fault_ms, whole_ms)
 
 
-async def all_gone_for_short(cluster: Cluster, shell: str) -> Sight:
+async def all_gone_for_short(cluster: Cluster, shell: str) -> Observations:
     """Kill all nodes, and restart them. The TTL is two minutes."""
     return await _all_gone(cluster, shell, "2m")
 
 
-async def all_gone_for_long(cluster: Cluster, shell: str) -> Sight:
+async def all_gone_for_long(cluster: Cluster, shell: str) -> Observations:
     """Kill all nodes for longer than the TTL of 2 s."""
     return await _all_gone(cluster, shell, "2s")
 
 
-FAULTS: dict[str, Callable[[Cluster, str], Awaitable[Sight]]] = {
+FAULTS: dict[str, Callable[[Cluster, str], Awaitable[Observations]]] = {
     "leader killed (TTL 10 s)": leader_killed,
     "leadership handed over (TTL 10 s)": handed_over,
     "client partitioned (TTL 4 s)": partitioned,
@@ -474,7 +474,7 @@ FAULTS: dict[str, Callable[[Cluster, str], Awaitable[Sight]]] = {
 # Command line.
 
 
-def _row(name: str, shell: str, sight: Sight) -> str:
+def _row(name: str, shell: str, sight: Observations) -> str:
     errors = ", ".join(f"{times} × {error}" for error, times in sight.errors().items()) or "none"
     states = ", ".join(f"{state} at {at} ms" for state, at in sight.states()) or "held throughout"
     fault = "" if sight.whole_ms is None else f"{sight.whole_ms - sight.fault_ms} ms"

@@ -15,7 +15,7 @@ from coterie.client.session import Session
 from coterie.client.watching import Event, Resync
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
-from tests.integration.sdk_faults import Ways
+from tests.integration.sdk_faults import Proxies
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -68,9 +68,9 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
     """
     told: list[str] = []
     async with (
-        Ways(cluster) as ways,
+        Proxies(cluster) as proxies,
         Client(endpoints(cluster), timeout_ms=120_000) as other,
-        Client(list(ways.endpoints.values()), timeout_ms=120_000) as client,
+        Client(list(proxies.endpoints.values()), timeout_ms=120_000) as client,
         other.session(ttl="30s") as holder,
         client.session(ttl="30s", on_state=told.append) as session,
     ):
@@ -78,7 +78,7 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
         await held.acquire()
         waiting = asyncio.create_task(session.lock("sdk/silent", wait="10m").acquire())
         await _until_waiting(other, "sdk/silent")
-        ways.silence(NAMES[0])
+        proxies.silence(NAMES[0])
         await held.release()
         # Much shorter than the wait of ten minutes.
         await asyncio.wait_for(waiting, 240)
@@ -135,8 +135,8 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
         return is_lost or any(event.token == granted[-1] for event in seen)
 
     async with (
-        Ways(cluster) as ways,
-        Client(list(ways.endpoints.values()), timeout_ms=120_000) as watcher,
+        Proxies(cluster) as proxies,
+        Client(list(proxies.endpoints.values()), timeout_ms=120_000) as watcher,
         Client(endpoints(cluster), timeout_ms=120_000) as client,
         client.session(ttl="2m") as session,
     ):
@@ -148,7 +148,7 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
         for at in range(60):
             await grant(session)
             if at in {10, 40}:
-                ways.break_off()
+                proxies.break_off()
             if at == 20:
                 leader = await cluster.leader()
                 await cluster.kill9(leader)

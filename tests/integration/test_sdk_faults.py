@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration import sdk_faults
 from tests.integration.cluster import Cluster
-from tests.integration.sdk_faults import MARGIN_FAULTS, SHELLS, Sight
+from tests.integration.sdk_faults import MARGIN_FAULTS, SHELLS, Observations
 from tests.walks import scaled
 
 pytestmark = [
@@ -22,7 +22,7 @@ pytestmark = [
 LOCKS = scaled(4)
 
 
-def assert_kept(sight: Sight) -> None:
+def assert_kept(sight: Observations) -> None:
     """Check that no lock was lost, and that the work continued after the fault."""
     assert sight.seen.ended == "given back", sight.seen.said
     assert sight.whole_ms is not None
@@ -33,7 +33,7 @@ def assert_kept(sight: Sight) -> None:
     assert all(state in {"grace", "held"} for state, _ in sight.states())
 
 
-def assert_lost(sight: Sight, *states: str) -> None:
+def assert_lost(sight: Observations, *states: str) -> None:
     """Check that the lock was lost with these changes of state, and that the scope raised `LockLost`."""
     assert sight.seen.ended == "LockLost"
     assert tuple(state for state, _ in sight.states())[-len(states) :] == states

@@ -21,14 +21,14 @@ from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId
 from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
 from tests.machine.test_access import AccessWalk
-from tests.machine.test_barriers import BarrierStroll
+from tests.machine.test_barriers import BarrierWalk
 from tests.machine.test_fifos_model import FifoWalk
 from tests.machine.test_jobs_model import Walk as JobWalk
 from tests.machine.test_rooms_model import RoomWalk
-from tests.machine.test_semaphores_model import SemaphoreStroll
+from tests.machine.test_semaphores_model import SemaphoreWalk
 from tests.machine.test_tasks_model import Walk as TaskWalk
-from tests.machine.test_tickets_model import TicketStroll
-from tests.machine.walk import LATE, Asker
+from tests.machine.test_tickets_model import TicketWalk
+from tests.machine.walk import LATE, NodeState
 from tests.machine.walk import Walk as LockWalk
 
 NOT_ALONE = (OpenSession, Abandon, Batch)
@@ -51,9 +51,9 @@ class AllWalk:
         self.locks = LockWalk(rng)
         self.tasks = TaskWalk(rng)
         self.others: tuple[Any, ...] = (
-            SemaphoreStroll(rng),
-            BarrierStroll(rng),
-            TicketStroll(rng),
+            SemaphoreWalk(rng),
+            BarrierWalk(rng),
+            TicketWalk(rng),
             FifoWalk(rng),
             RoomWalk(rng),
             JobWalk(rng),
@@ -137,7 +137,7 @@ class AllWalk:
                 kind = self.rng.choice((LockResource, UnlockResource))
                 command = kind(self.rng.choice(self.sessions), self.rng.choice(("bolt", "seats")))
             elif number == 0:
-                command = self.locks.command(Asker("n1"))
+                command = self.locks.command(NodeState("n1"))
             elif number == 1:
                 command = self.tasks.command(machine)
             else:

@@ -13,7 +13,7 @@ from coterie.api.barriers import (
     LeaveBarrier,
 )
 from coterie.api.base import Command, NotHolder, Outcome, StaleToken
-from tests.machine.naive import Naive, NaiveWait
+from tests.machine.naive import NaiveWait, PrimitiveModel
 
 ENTER, LEAVE = "enter", "leave"
 
@@ -29,7 +29,7 @@ class ModelMember:
 
 
 @dataclass
-class BarrierModel(Naive):
+class BarrierModel(PrimitiveModel):
     """The members of all rounds, and the waits; `wants` is ENTER or LEAVE."""
 
     sizes: dict[str, int] = field(default_factory=dict)

@@ -17,20 +17,20 @@ class Drive:
     """Applies entries to a machine.
 
     Attributes:
-        told: outcomes of the last entry, in order, as (node, seq, outcome).
+        outcomes: those of the last entry, in order, as (node, seq, outcome).
         wall_ms: wall clock of the leader.
     """
 
     def __init__(self, machine: Machine | None = None) -> None:
         self.machine = machine or Machine()
         self.seqs: dict[tuple[str, int], int] = {}
-        self.told: list[tuple[str, int, Outcome]] = []
+        self.outcomes: list[tuple[str, int, Outcome]] = []
         self.wall_ms = 0
 
     def entry(self, now_ms: int, *groups: Group) -> list[Outcome]:
         """Apply an entry."""
         answers = self.machine.apply(self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups))
-        self.told = [(a.request.node, a.request.seq, a.outcome) for a in answers]
+        self.outcomes = [(a.request.node, a.request.seq, a.outcome) for a in answers]
         return [answer.outcome for answer in answers]
 
     def ask(
@@ -66,7 +66,7 @@ class Drive:
         fingerprint: bytes | None = None,
         applied: int = 0,
     ) -> Outcome:
-        """Apply one command, and return its outcome; `told` has the others."""
+        """Apply one command, and return its outcome; `outcomes` has the others."""
         self.ask(
             command,
             now_ms=now_ms,
@@ -78,7 +78,7 @@ class Drive:
             applied=applied,
         )
         seq = self.seqs[node, boot]
-        return [outcome for n, s, outcome in self.told if (n, s) == (node, seq)][-1]
+        return [outcome for n, s, outcome in self.outcomes if (n, s) == (node, seq)][-1]
 
     def repeat(self, seqs: Sequence[int], command: Command, *, node: str = "n1") -> list[Outcome]:
         """Repeat requests with the same numbers."""

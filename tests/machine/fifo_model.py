@@ -95,18 +95,18 @@ class FifoModel:
         self.fifos: list[ModelFifo] = []
         self.tickets: list[ModelTicket] = []
         self.waits: list[ModelWait] = []
-        self.told: list[tuple[int, Outcome]] = []
+        self.outcomes: list[tuple[int, Outcome]] = []
 
     def entry(
         self, index: int, now_ms: int, asked: list[tuple[int, Command]]
     ) -> list[tuple[int, Outcome]]:
         """Apply an entry, and return the outcomes in order."""
-        self.index, self.told = index, []
+        self.index, self.outcomes = index, []
         self.now_ms = max(self.now_ms, now_ms)
         while due := [one for one in self.timers() if one[0] <= self.now_ms]:
             _, kind, _, what = min(due, key=lambda one: one[:3])
             if kind == 2:
-                self.told.append((what.seq, self.not_yet(what.ticket)))
+                self.outcomes.append((what.seq, self.not_yet(what.ticket)))
                 self.ended(what)
             elif kind == 5:
                 self.tickets = [one for one in self.tickets if one.fifo != what.name]
@@ -116,9 +116,9 @@ class FifoModel:
             self.promote()
         for seq, command in asked:
             outcome = self.do(seq, command)
-            self.told.append((seq, outcome))
+            self.outcomes.append((seq, outcome))
             self.promote()
-        return self.told
+        return self.outcomes
 
     def timers(self) -> list[tuple[int, int, int, Any]]:
         """Return all pending timers: time, kind, order, and object."""
@@ -227,7 +227,7 @@ class FifoModel:
                 accepted = self.accept(line[0], len(waits))
                 for wait in waits:
                     self.ended(wait)
-                    self.told.append((wait.seq, accepted))
+                    self.outcomes.append((wait.seq, accepted))
 
     def ended(self, wait: ModelWait) -> None:
         """End a wait, which is a use of its queue."""
@@ -250,7 +250,7 @@ class FifoModel:
         for wait in sorted(self.waits, key=lambda w: w.order):
             if wait.ticket is ticket:
                 self.waits.remove(wait)
-                self.told.append((wait.seq, outcome))
+                self.outcomes.append((wait.seq, outcome))
 
     def do(self, seq: int, command: Command) -> Outcome:
         """Execute a command."""
@@ -261,7 +261,7 @@ class FifoModel:
                 for wait in self.waits:
                     if wait.seq == abandoned:
                         self.ended(wait)
-                        self.told.append((abandoned, Withdrawn()))
+                        self.outcomes.append((abandoned, Withdrawn()))
                         break
                 return Abandoned()
             case ReturnTurn(name, id, token):

@@ -45,7 +45,7 @@ from coterie.api.jobs import (
     TubesKept,
     TubeView,
 )
-from tests.machine.naive import Naive, NaiveSession, NaiveWait
+from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
 
 NOBODY = ""
 
@@ -103,7 +103,7 @@ class ModelTube:
 
 
 @dataclass
-class JobModel(Naive):
+class JobModel(PrimitiveModel):
     """All jobs and tubes."""
 
     jobs: list[ModelJob] = field(default_factory=list)
@@ -129,7 +129,7 @@ class JobModel(Naive):
         self, index: int, now_ms: int, commands: list[tuple[int, Command]]
     ) -> list[tuple[int, Outcome]]:
         before_ms = self.time_ms
-        self.index, self.told = index, []
+        self.index, self.outcomes = index, []
         self.kicks_left = limits.JOBS_KICKED_PER_ENTRY_MAX
         self.purges_left = limits.JOBS_PURGED_PER_ENTRY_MAX
         self.time_ms = max(self.time_ms, now_ms)
@@ -161,10 +161,10 @@ class JobModel(Naive):
         for seq, command in commands:
             freed: list[str] = []
             answer = self.answer(seq, command, freed)
-            self.told.append((seq, answer))
+            self.outcomes.append((seq, answer))
             self.hand_out(freed)
             self.tidy()
-        return self.told
+        return self.outcomes
 
     def heads(self) -> list[ModelJob]:
         """Return the first delayed job of each tube."""

@@ -49,7 +49,7 @@ from coterie.api.sessions import (
     SessionsRenewed,
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, RequestId, RequestOutcome
-from tests.machine.returns import Returns
+from tests.machine.returns import KeptPositionsModel
 
 
 @dataclass
@@ -126,17 +126,17 @@ class Model:
         self.sessions: list[ModelSession] = []
         self.grants: list[ModelGrant] = []
         self.waits: list[ModelWait] = []
-        self.returns = Returns()
+        self.returns = KeptPositionsModel()
         self.memories: dict[str, ModelMemory] = {}
         self.keys: list[tuple[str, bytes | None, int, Outcome]] = []
-        self.told: list[RequestOutcome] = []
+        self.outcomes: list[RequestOutcome] = []
         # Locks that may be granted, in order; and waits for several whose session was granted one of them.
         self.look: list[str] = []
         self.hopeful: list[tuple[int, str]] = []
 
     def apply(self, index: int, batch: LogEntry) -> list[RequestOutcome]:
         """Apply an entry."""
-        self.index, self.told = index, []
+        self.index, self.outcomes = index, []
         self.time_ms = max(self.time_ms, batch.now_ms)
         while True:
             due = [(s.ends_ms, 1, s.token) for s in self.sessions if s.ends_ms <= self.time_ms]
@@ -154,7 +154,7 @@ class Model:
         self.keys = [key for key in self.keys if key[2] + day > self.time_ms]
         for group in batch.groups:
             self.group(group)
-        return self.told
+        return self.outcomes
 
     # Reading.
 
@@ -263,7 +263,7 @@ class Model:
         for request in wait.asked:
             memory = self.memories[request.node]
             memory.said[request.seq], memory.unheard[request.seq] = outcome, self.index
-            self.told.append(RequestOutcome(request, outcome))
+            self.outcomes.append(RequestOutcome(request, outcome))
         if wait.key is not None:
             self.remember_key(wait.key, wait.fingerprint, outcome)
 
@@ -404,7 +404,7 @@ class Model:
             request_id = RequestId(node, boot, request.seq)
             is_settled = request.seq < memory.ack and request.seq not in memory.said
             if boot < memory.boot or is_settled:
-                self.told.append(RequestOutcome(request_id, Void()))
+                self.outcomes.append(RequestOutcome(request_id, Void()))
                 continue
             freed: list[str] = []
             if request.seq not in memory.said:
@@ -413,7 +413,7 @@ class Model:
             said = memory.said[request.seq]
             if isinstance(said, ModelWait):
                 said = Queued(said.lock, self.position(said))
-            self.told.append(RequestOutcome(request_id, said))
+            self.outcomes.append(RequestOutcome(request_id, said))
             self.hand_out(freed)
 
     def waiting(self, node: str, memory: ModelMemory) -> list[tuple[RequestId, ModelWait]]:
@@ -510,7 +510,7 @@ class Model:
         if isinstance(said, ModelWait):
             other = RequestId(request_id.node, request_id.boot, seq)
             memory.said[seq], memory.unheard[seq] = Withdrawn(), self.index
-            self.told.append(RequestOutcome(other, Withdrawn()))
+            self.outcomes.append(RequestOutcome(other, Withdrawn()))
             said.asked.remove(other)
             if not said.asked:
                 self.waits.remove(said)

@@ -30,7 +30,7 @@ from coterie.api.sessions import (
 )
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from tests.machine.returns import Returns
+from tests.machine.returns import KeptPositionsModel
 
 
 @dataclass
@@ -58,7 +58,7 @@ class NaiveWait:
 
 
 @dataclass
-class Naive:
+class PrimitiveModel:
     """Applies entries. The model of a primitive adds its commands."""
 
     index: int = 0
@@ -67,14 +67,14 @@ class Naive:
     order: int = 0
     sessions: list[NaiveSession] = field(default_factory=list)
     waits: list[NaiveWait] = field(default_factory=list)
-    told: list[tuple[int, Outcome]] = field(default_factory=list)
-    returns: Returns = field(default_factory=Returns)
+    outcomes: list[tuple[int, Outcome]] = field(default_factory=list)
+    returns: KeptPositionsModel = field(default_factory=KeptPositionsModel)
 
     def apply(
         self, index: int, now_ms: int, commands: list[tuple[int, Command]]
     ) -> list[tuple[int, Outcome]]:
         """Apply an entry: its time, due deadlines, then commands, with grants after each step."""
-        self.index, self.told = index, []
+        self.index, self.outcomes = index, []
         self.time_ms = max(self.time_ms, now_ms)
         while due := self.due():
             _, kind, number = min(due)
@@ -89,9 +89,9 @@ class Naive:
         for seq, command in commands:
             freed: list[str] = []
             answer = self.answer(seq, command, freed)
-            self.told.append((seq, answer))
+            self.outcomes.append((seq, answer))
             self.hand_out(freed)
-        return self.told
+        return self.outcomes
 
     def due(self) -> list[tuple[int, int, int]]:
         """Return the deadlines that are due."""
@@ -120,7 +120,7 @@ class Naive:
     def tell(self, wait: NaiveWait, outcome: Outcome) -> None:
         """Resolve a wait."""
         self.waits.remove(wait)
-        self.told.append((wait.seq, outcome))
+        self.outcomes.append((wait.seq, outcome))
 
     def left(self, wait: NaiveWait) -> None:
         """Remove a wait that ended without a grant, and its queue entry if it was the last one."""
@@ -261,7 +261,7 @@ class Naive:
         return [wait for wait in self.waits if wait.session == session]
 
 
-class Stroll:
+class PrimitiveWalk:
     """Random entries of one node. The subclass for a primitive adds its commands.
 
     Ids and tokens are taken from earlier outcomes, so most commands are valid.
@@ -336,7 +336,7 @@ def batch_of(now_ms: int, commands: list[tuple[int, Command]]) -> LogEntry:
 
 
 def records_of(machine: Machine) -> list[tuple[Any, ...]]:
-    """Return the grants and waits of all sessions, as `Naive.records` does."""
+    """Return the grants and waits of all sessions, as `PrimitiveModel.records` does."""
     return [
         (
             info.session,

@@ -8,7 +8,7 @@ from coterie.api import limits
 
 
 @dataclass
-class Returns:
+class KeptPositionsModel:
     """(owner, thing, arrival, since_ms, until_ms) of each place."""
 
     places: list[tuple[str, object, int, int, int]] = field(default_factory=list)

@@ -24,7 +24,7 @@ from coterie.api.semaphores import (
     UnitsGranted,
     UnitsReleased,
 )
-from tests.machine.naive import Naive, NaiveWait
+from tests.machine.naive import NaiveWait, PrimitiveModel
 
 
 def view_of(
@@ -68,7 +68,7 @@ class ModelGrant:
 
 
 @dataclass
-class SemaphoreModel(Naive):
+class SemaphoreModel(PrimitiveModel):
     """The limit of each semaphore, all grants, all waits."""
 
     limits: dict[str, int] = field(default_factory=dict)

@@ -65,7 +65,7 @@ def texts(value: Any) -> Iterator[str]:
             yield from texts(item)
 
 
-class Laws:
+class Invariants:
     """Checks a state machine after every entry."""
 
     def __init__(self) -> None:
@@ -215,12 +215,12 @@ class Laws:
 
 @pytest.mark.parametrize("number", range(WALKS))
 def test_invariants(number: int, seed: int) -> None:
-    walk, machine, laws = walk_of(seed, number), Machine(level=LEVEL), Laws()
+    walk, machine, invariants = walk_of(seed, number), Machine(level=LEVEL), Invariants()
     for index in range(1, ENTRIES + 1):
         walk.pass_time(machine)
         answers = machine.apply(index, walk.batch(machine))
         walk.read(answers)
-        laws.look(machine, answers)
+        invariants.look(machine, answers)
 
 
 @pytest.mark.parametrize("number", range(WALKS // 2))
@@ -300,7 +300,7 @@ def test_invariants_at_the_limits(
     for limit, most in low.items():
         assert hasattr(limits, limit)
         monkeypatch.setattr(limits, limit, most)
-    walk, machine, laws = walk_of(seed, number), Machine(level=LEVEL), Laws()
+    walk, machine, invariants = walk_of(seed, number), Machine(level=LEVEL), Invariants()
     copy = Machine(level=LEVEL)
     for index in range(1, ENTRIES + 1):
         walk.pass_time(machine)
@@ -317,7 +317,7 @@ def test_invariants_at_the_limits(
             if isinstance(command, Batch) and command.atomic and isinstance(outcome, Batched):
                 assert not any(isinstance(single, Refusal) for single in outcome.outcomes)
         walk.read(answers)
-        laws.look(machine, answers)
+        invariants.look(machine, answers)
     assert encoded_state(copy) == encoded_state(machine)
 
 

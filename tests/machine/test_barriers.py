@@ -24,7 +24,7 @@ from coterie.machine.explain import explain
 from coterie.machine.machine import Machine
 from tests.machine.barrier_model import BarrierModel
 from tests.machine.drive import Drive, listed
-from tests.machine.naive import Stroll
+from tests.machine.naive import PrimitiveWalk
 from tests.machine.snapshots import reloaded
 from tests.machine.walk_checks import ENTRIES, compare_step
 from tests.walks import scaled, walk_rng
@@ -177,7 +177,7 @@ def test_shows_members_and_waiters() -> None:
     assert [view.name for view in listed(drive.machine.barriers, 30)] == [GATE]
 
 
-class BarrierStroll(Stroll):
+class BarrierWalk(PrimitiveWalk):
     """Two small barriers, so that rounds begin and end all the time."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -203,7 +203,7 @@ class BarrierStroll(Stroll):
 @pytest.mark.parametrize("number", range(scaled(20)))
 def test_barriers_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, positions and deadlines equal those of the model, also after a snapshot."""
-    walk = BarrierStroll(walk_rng(seed, number))
+    walk = BarrierWalk(walk_rng(seed, number))
     machine, model = Machine(), BarrierModel()
     for entry in range(ENTRIES):
         compare_step(walk, machine, model)

@@ -27,7 +27,7 @@ from tests.machine.drive import Drive
 from tests.walks import scaled
 
 
-def told(drive: Drive, session: str, about: tuple[str, str] | None = None) -> Explanation:
+def explained(drive: Drive, session: str, about: tuple[str, str] | None = None) -> Explanation:
     """Return the explanation for a session."""
     found = explain(drive.machine.core, session, drive.machine.now_ms, about)
     assert found is not None
@@ -47,7 +47,7 @@ def test_a_session_that_is_not_there_has_no_explanation() -> None:
     drive = Drive()
     (ann,) = drive.open(9000)
     assert explain(drive.machine.core, "9-no", 0) is None
-    assert told(drive, ann) == Explanation((), None, 1, True)
+    assert explained(drive, ann) == Explanation((), None, 1, True)
 
 
 def test_a_circle_of_locks_is_likely() -> None:
@@ -55,7 +55,7 @@ def test_a_circle_of_locks_is_likely() -> None:
     drive = Drive()
     ann, bob, cid, dan = drive.open(9999, 9999, 9999, 9999)
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "c"), (cid, "c", "a"))
-    circle = told(drive, bob).circle
+    circle = explained(drive, bob).circle
     assert circle == WaitCycle(
         True,
         (
@@ -65,7 +65,7 @@ def test_a_circle_of_locks_is_likely() -> None:
         ),
     )
     drive.one(AcquireLock(dan, "a", wait_ms=9000))
-    found = told(drive, dan).circle
+    found = explained(drive, dan).circle
     assert found is not None
     assert found.is_likely
     assert dan not in [edge.session for edge in found.edges]
@@ -77,7 +77,7 @@ def test_a_chain_is_not_a_cycle() -> None:
     ann, bob, cid = drive.open(9999, 9999, 9999)
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "c"))
     drive.one(AcquireLock(cid, "d"))
-    assert told(drive, ann).circle is None
+    assert explained(drive, ann).circle is None
 
 
 def test_one_of_two_sharers_in_the_circle_is_enough() -> None:
@@ -88,9 +88,9 @@ def test_one_of_two_sharers_in_the_circle_is_enough() -> None:
     drive.one(AcquireLock(bob, "s", shared=True))
     drive.one(AcquireLock(cid, "s", shared=True))
     drive.one(AcquireLock(ann, "s", wait_ms=9000))
-    assert told(drive, ann).circle is None
+    assert explained(drive, ann).circle is None
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = told(drive, ann).circle
+    circle = explained(drive, ann).circle
     assert circle is not None
     assert circle.is_likely
 
@@ -102,15 +102,15 @@ def test_only_real_waits_are_a_deadlock() -> None:
     drive.one(AcquireLock(ann, "s", shared=True))
     drive.one(AcquireLock(bob, "b"))
     drive.one(AcquireLock(bob, "s", wait_ms=9000))
-    assert told(drive, ann, ("lock", "s")).circle is None
-    assert told(drive, ann, ("lock", "b")).circle is None
+    assert explained(drive, ann, ("lock", "s")).circle is None
+    assert explained(drive, ann, ("lock", "b")).circle is None
     drive.one(AcquireLock(ann, "b", wait_ms=9000))
     for session, name in ((ann, "s"), (ann, "b"), (cid, "s"), (cid, "b")):
-        circle = told(drive, session, ("lock", name)).circle
+        circle = explained(drive, session, ("lock", name)).circle
         assert circle is not None
         assert circle.is_likely
         assert {edge.session for edge in circle.edges} == {ann, bob}
-    assert told(drive, dan, ("lock", "free")).circle is None
+    assert explained(drive, dan, ("lock", "free")).circle is None
 
 
 def test_units_may_come_from_any_holder() -> None:
@@ -121,11 +121,11 @@ def test_units_may_come_from_any_holder() -> None:
     drive.ask(AcquireSemaphore(bob, "s"), AcquireSemaphore(cid, "s"), AcquireLock(ann, "a"))
     drive.one(AcquireSemaphore(ann, "s", wait_ms=9000))
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = told(drive, ann).circle
+    circle = explained(drive, ann).circle
     assert circle is not None
     assert not circle.is_likely
     drive.one(AcquireLock(cid, "a", wait_ms=9000))
-    circle = told(drive, ann).circle
+    circle = explained(drive, ann).circle
     assert circle is not None
     assert circle.is_likely
 
@@ -138,10 +138,10 @@ def test_a_waiter_for_several_locks_needs_all_of_them() -> None:
     drive.one(AcquireLock(bob, "b"))
     drive.one(AcquireLock(cid, "c"))
     drive.one(AcquireLocks(ann, (("b", False), ("c", False)), wait_ms=9000))
-    assert told(drive, ann).circle is None
-    assert [want.name for want in told(drive, ann).wants] == ["b", "c"]
+    assert explained(drive, ann).circle is None
+    assert [want.name for want in explained(drive, ann).wants] == ["b", "c"]
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = told(drive, ann).circle
+    circle = explained(drive, ann).circle
     assert circle == WaitCycle(True, (Edge(ann, "lock", "b", bob), Edge(bob, "lock", "a", ann)))
 
 
@@ -152,7 +152,7 @@ def test_a_session_with_two_separate_waits_may_continue_with_either() -> None:
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "a"))
     drive.one(AcquireLock(cid, "c"))
     drive.one(AcquireLock(ann, "c", wait_ms=9000))
-    circle = told(drive, ann).circle
+    circle = explained(drive, ann).circle
     assert circle is not None
     assert not circle.is_likely
 
@@ -164,7 +164,7 @@ def test_shared_holders_do_not_block_a_shared_request() -> None:
     drive.one(AcquireLock(ann, "a", shared=True))
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
     drive.one(AcquireLock(cid, "a", shared=True, wait_ms=9000))
-    (want,) = told(drive, cid).wants
+    (want,) = explained(drive, cid).wants
     assert [each.blocker.session for each in want.obstacles] == [bob]
 
 
@@ -175,7 +175,7 @@ def test_own_locks_do_not_block_a_request() -> None:
     drive.ask(AcquireLock(ann, "a"), AcquireLock(bob, "b"))
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
     drive.one(AcquireLocks(ann, (("a", False), ("b", False)), wait_ms=9000))
-    wants = {want.name: want for want in told(drive, ann).wants}
+    wants = {want.name: want for want in explained(drive, ann).wants}
     assert wants["a"].obstacles == ()
     assert [each.blocker.session for each in wants["b"].obstacles] == [bob]
 
@@ -186,7 +186,7 @@ def test_the_expiry_of_the_blocking_holders_is_reported() -> None:
     ann, bob, cid = drive.open(500, 800, 9999)
     drive.ask(AcquireLock(ann, "a", shared=True), AcquireLock(bob, "a", shared=True))
     drive.one(AcquireLock(cid, "a", wait_ms=300), now_ms=100)
-    (want,) = told(drive, cid).wants
+    (want,) = explained(drive, cid).wants
     assert (want.free_in_ms, want.ends_in_ms, want.position) == (700, 300, 1)
     assert [each.expires_in_ms for each in want.obstacles] == [400, 700]
 
@@ -198,7 +198,7 @@ def test_a_long_queue_is_counted_to_its_end() -> None:
     drive.ask(AcquireLock(ann, "a"), AcquireLock(bob, "a", priority=1, wait_ms=9000))
     drive.ask(*(AcquireLock(other, "a", wait_ms=9000) for other in others[1:]))
     refusal = drive.one(AcquireLock(others[0], "a"))
-    (want,) = told(drive, others[0], ("lock", "a")).wants
+    (want,) = explained(drive, others[0], ("lock", "a")).wants
     assert isinstance(refusal, LockHeld)
     assert want.position == refusal.position == 150
     assert (len(want.obstacles), want.shown_all, want.free_in_ms) == (100, False, 9999)
@@ -209,7 +209,7 @@ def test_the_expiry_is_omitted_if_not_all_holders_are_shown() -> None:
     drive = Drive()
     sessions = drive.open(*[9999] * 102)
     drive.ask(*(AcquireLock(session, "a", shared=True) for session in sessions[1:]))
-    (want,) = told(drive, sessions[0], ("lock", "a")).wants
+    (want,) = explained(drive, sessions[0], ("lock", "a")).wants
     assert (want.position, want.shown_all, want.free_in_ms) == (1, False, None)
 
 
@@ -281,7 +281,7 @@ def test_an_explanation_beyond_a_limit_is_marked_as_incomplete(
     ann, bob, cid = drive.open(9999, 9999, 9999)
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "c"), (cid, "c", "a"))
     monkeypatch.setattr(module, bound, most)
-    found = told(drive, ann)
+    found = explained(drive, ann)
     assert not found.is_complete
     assert found.circle is None or not found.circle.is_likely
 

@@ -179,7 +179,7 @@ class TestWaiting:
             Queued("mail", 2),
         ]
         drive.ask(put(), put())
-        got = [(seq, ids(list(o.jobs))) for _, seq, o in drive.told if isinstance(o, Reserved)]
+        got = [(seq, ids(list(o.jobs))) for _, seq, o in drive.outcomes if isinstance(o, Reserved)]
         assert got == [(1, [1]), (2, [2])]
 
     def test_a_wait_for_several_tubes_ends_with_a_job(self) -> None:
@@ -212,7 +212,7 @@ class TestWaiting:
         drive.ask(*[ReserveJobs(MAIL, wait_ms=100)] * 2, now_ms=0)
         assert drive.ask(Abandon(1)) == [Withdrawn(), Abandoned()]
         drive.one(put())
-        assert [seq for _, seq, outcome in drive.told if isinstance(outcome, Reserved)] == [2]
+        assert [seq for _, seq, outcome in drive.outcomes if isinstance(outcome, Reserved)] == [2]
 
     def test_the_end_of_a_session_ends_its_waits(self) -> None:
         """Even if a job is due at the same time."""
@@ -324,7 +324,7 @@ class TestReservation:
         (job,) = taken(drive, session=session)
         drive.one(ReserveJobs(MAIL, wait_ms=500))
         drive.one(CloseSession(session))
-        assert [type(outcome).__name__ for _, _, outcome in drive.told] == [
+        assert [type(outcome).__name__ for _, _, outcome in drive.outcomes] == [
             "SessionClosed",
             "Reserved",
         ]
@@ -448,9 +448,9 @@ class TestCancel:
         """The first of two commands in an entry counts."""
         drive = Drive()
         drive.ask(put(ttr_ms=1000), ReserveJobs(MAIL), CancelJob(1), now_ms=0)
-        assert drive.told[-1][2] == Cancelled(1, False, "reserved", 1000)
+        assert drive.outcomes[-1][2] == Cancelled(1, False, "reserved", 1000)
         drive.ask(put(), CancelJob(2), ReserveJobs(MAIL))
-        assert [outcome for _, _, outcome in drive.told[1:]] == [
+        assert [outcome for _, _, outcome in drive.outcomes[1:]] == [
             Cancelled(2, True, "gone", None),
             Reserved(()),
         ]

@@ -299,7 +299,7 @@ def _least_ms(command: PutJob | ReleaseJob) -> int:
     return 0 if command.at_ms is not None or command.counts_downtime else command.delay_ms
 
 
-class Laws:
+class Invariants:
     """Invariants of jobs, checked from commands and outcomes only."""
 
     def __init__(self) -> None:
@@ -360,13 +360,13 @@ class Laws:
 @pytest.mark.parametrize("number", WALKS)
 def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
-    walk, machine, laws = Walk(walk_rng(seed, number)), Machine(), Laws()
+    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(), Invariants()
     asked: dict[int, Command] = {}
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         asked |= dict(made)
         told = applied(machine, index, walk, made)
-        laws.look(machine, asked, told)
+        invariants.look(machine, asked, told)
         walk.read(told)
 
 

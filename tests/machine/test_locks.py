@@ -209,9 +209,9 @@ class TestQueue:
         first, second = drive.open(1000, 1000)
         drive.ask(exclusive(first))
         drive.ask(exclusive(second, wait_ms=500), node="n2")
-        assert drive.told == [("n2", 1, Queued("door", 1))]
+        assert drive.outcomes == [("n2", 1, Queued("door", 1))]
         drive.ask(ReleaseLock(first, "door", 3))
-        assert drive.told == [
+        assert drive.outcomes == [
             ("n1", 4, LockReleased("door")),
             ("n2", 1, LockGranted("door", second, 4, False)),
         ]
@@ -246,7 +246,7 @@ class TestQueue:
         assert drive.ask(ReleaseLock(first, "door", 4))[1:] == [
             LockGranted("door", second, 6, False)
         ]
-        assert drive.told[1][:2] == ("n2", 1)
+        assert drive.outcomes[1][:2] == ("n2", 1)
 
     def test_a_place_is_left_with_the_last_wait_in_it(self) -> None:
         """The queue entry remains until both of its waits have ended."""

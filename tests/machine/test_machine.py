@@ -38,7 +38,7 @@ def test_requests_are_applied_in_the_order_the_leader_received_them() -> None:
         Group(Origin("n2", 1), 0, (LogRequest(1, AcquireLock(second, "door", wait_ms=50)),)),
         Group(Origin("n3", 1), 0, (LogRequest(1, AcquireLock(first, "door", wait_ms=50)),)),
     )
-    assert drive.told == [
+    assert drive.outcomes == [
         ("n2", 1, LockGranted("door", second, 3, False)),
         ("n3", 1, Queued("door", 1)),
     ]
@@ -51,7 +51,7 @@ def test_released_objects_are_granted_before_the_next_request() -> None:
     drive.ask(AcquireLock(first, "door"))
     drive.ask(AcquireLock(second, "door", wait_ms=500))
     drive.ask(CloseSession(first), AcquireLock(third, "door", wait_ms=500))
-    assert [outcome for _, _, outcome in drive.told] == [
+    assert [outcome for _, _, outcome in drive.outcomes] == [
         SessionClosed(first),
         LockGranted("door", second, 5, False),
         Queued("door", 1),

@@ -32,7 +32,7 @@ ENTRIES = 100
 
 
 @pytest.mark.parametrize("number", WALKS)
-def test_the_machine_answers_as_the_model_does(number: int, seed: int) -> None:
+def test_the_machine_behaves_like_the_model(number: int, seed: int) -> None:
     """All outcomes are those of the model, in the same order."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Model()
     index = 0
@@ -47,7 +47,7 @@ def test_the_machine_answers_as_the_model_does(number: int, seed: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(60))
-def test_the_machine_answers_as_the_model_does_where_many_locks_are_asked_for_at_once(
+def test_the_machine_behaves_like_the_model_where_many_locks_are_asked_for_at_once(
     number: int, seed: int
 ) -> None:
     """A few sessions acquire several locks and single ones, in random order."""
@@ -107,15 +107,15 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
 @pytest.mark.parametrize("number", WALKS)
 def test_the_invariants_hold_on_every_walk(number: int, seed: int) -> None:
     """Check mutual exclusion, tokens, TTLs, the end of sessions, and exactly-once execution."""
-    walk, machine, laws = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Laws()
+    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Invariants()
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(machine.next_deadline_ms())
         answers = machine.apply(index, batch)
-        laws.look(machine, batch, answers)
+        invariants.look(machine, batch, answers)
         walk.read(answers)
 
 
-class Laws:
+class Invariants:
     """Invariants, checked from outcomes and views."""
 
     def __init__(self) -> None:

@@ -112,7 +112,7 @@ class TestNumbers:
         assert drive.machine.waits_of(Origin("n9", 1)) == []
         drive.entry(0, Group(Origin("n1", 1), 9, (LogRequest(9, ReleaseLock(first, "door", 3)),)))
         granted = LockGranted("door", second, 6, False)
-        assert drive.told[1] == ("n1", 4, granted)
+        assert drive.outcomes[1] == ("n1", 4, granted)
         drive.entry(0, Group(Origin("n1", 1), 10, (), drive.machine.index - 1))
         drive = Drive(Machine.load(drive.machine.dump()))
         assert drive.resolved(seq=4) == granted
@@ -149,7 +149,7 @@ class TestNumbers:
         drive.ask(AcquireLock(second, "door", wait_ms=500), node="n2")
         drive.ask(AcquireLock(third, "door", shared=True, wait_ms=500))
         drive.ask(node="n2", boot=2)
-        assert drive.told == [("n1", 5, LockGranted("door", third, 5, True))]
+        assert drive.outcomes == [("n1", 5, LockGranted("door", third, 5, True))]
         assert drive.machine.answer(RequestId("n2", 1, 1)) is None
         assert drive.machine.counts().parked == 0
 
@@ -223,10 +223,10 @@ class TestKeys:
         acquire = AcquireLock(second, "door", wait_ms=500)
         drive.ask(acquire, key="k", fingerprint=b"f")
         drive.ask(acquire, node="n2", key="k", fingerprint=b"f", now_ms=300)
-        assert drive.told == [("n2", 1, Queued("door", 1))]
+        assert drive.outcomes == [("n2", 1, Queued("door", 1))]
         drive.ask(ReleaseLock(first, "door", 3))
         granted = LockGranted("door", second, 5, False)
-        assert drive.told[1:] == [("n1", 4, granted), ("n2", 1, granted)]
+        assert drive.outcomes[1:] == [("n1", 4, granted), ("n2", 1, granted)]
         assert drive.one(acquire, node="n3", key="k", fingerprint=b"f") == granted
 
     def test_a_joined_wait_ends_for_both_at_the_deadline_of_the_first(self) -> None:
@@ -250,7 +250,7 @@ class TestKeys:
         assert drive.ask(Abandon(4)) == [Withdrawn(), Abandoned()]
         assert drive.machine.counts().waiters == 1
         drive.ask(ReleaseLock(first, "door", 3))
-        assert drive.told[1:] == [("n2", 1, LockGranted("door", second, 6, False))]
+        assert drive.outcomes[1:] == [("n2", 1, LockGranted("door", second, 6, False))]
 
     def test_a_withdrawn_request_frees_its_key(self) -> None:
         """After Abandon, a repeat is a new request."""

@@ -362,7 +362,7 @@ class TestSnapshot:
         for now_ms in (EVERY, 2 * EVERY, 3 * EVERY):
             for one in (drive, other):
                 one.ask(JoinRoom("late"), JoinRoom("r"), now_ms=now_ms)
-            assert drive.told == other.told
+            assert drive.outcomes == other.outcomes
             assert plain(loaded.dump()) == plain(drive.machine.dump())
 
     @pytest.mark.parametrize(

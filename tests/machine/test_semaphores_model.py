@@ -21,7 +21,7 @@ from coterie.api.semaphores import (
 )
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
-from tests.machine.naive import Stroll
+from tests.machine.naive import PrimitiveWalk
 from tests.machine.semaphore_model import SemaphoreModel
 from tests.machine.walk_checks import (
     ENTRIES,
@@ -36,7 +36,7 @@ WALKS = range(scaled(20))
 NAMES = ("door", "gate")
 
 
-class SemaphoreStroll(Stroll):
+class SemaphoreWalk(PrimitiveWalk):
     """Few semaphores with small limits, so that they are full most of the time."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -74,7 +74,7 @@ class SemaphoreStroll(Stroll):
 def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, views and deadlines equal those of the model."""
     walk, machine, model = (
-        SemaphoreStroll(walk_rng(seed, number)),
+        SemaphoreWalk(walk_rng(seed, number)),
         Machine(level=LEVEL),
         SemaphoreModel(),
     )
@@ -93,20 +93,24 @@ def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    check_snapshots(SemaphoreStroll(walk_rng(seed, number)), LEVEL)
+    check_snapshots(SemaphoreWalk(walk_rng(seed, number)), LEVEL)
 
 
 @pytest.mark.parametrize("number", WALKS)
 def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
     """Check by the events: capacity, conservation, one end per grant, increasing tokens."""
-    walk, machine, book = SemaphoreStroll(walk_rng(seed, number)), Machine(level=LEVEL), Book()
+    walk, machine, checker = (
+        SemaphoreWalk(walk_rng(seed, number)),
+        Machine(level=LEVEL),
+        EventChecker(),
+    )
     for _ in steps(walk, machine):
         for event in machine.core.events:
-            book.hear(event)
+            checker.read(event)
         for name in NAMES:
             view = machine.semaphores.view(name, machine.now_ms)
             held = {} if view is None else {one.token: one.units for one in view.holders}
-            assert held == book.held.get(name, {})
+            assert held == checker.held.get(name, {})
             assert view is None or sum(held.values()) == view.held
             if view is not None and view.waiters:
                 units = view.waiters[0].units
@@ -117,7 +121,7 @@ def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
                 )
 
 
-class Book:
+class EventChecker:
     """The grants and the limit of each semaphore, according to the events."""
 
     def __init__(self) -> None:
@@ -125,7 +129,7 @@ class Book:
         self.held: dict[str, dict[int, int]] = {}
         self.newest = 0
 
-    def hear(self, event: Event) -> None:
+    def read(self, event: Event) -> None:
         """Read one event."""
         if event.kind != "semaphore":
             return
@@ -153,23 +157,23 @@ def test_a_grant_over_the_limit_would_be_seen() -> None:
     """The check detects a unit above the limit, and a unit that is released twice."""
     made = Event("made", "semaphore", "door", more=(("limit", 1),))
     one = Event("granted", "semaphore", "door", "1-s", 1, (("units", 1),))
-    book = Book()
-    book.hear(made)
-    book.hear(one)
+    checker = EventChecker()
+    checker.read(made)
+    checker.read(one)
     with pytest.raises(AssertionError):
-        book.hear(replace(one, token=2))
-    book = Book()
+        checker.read(replace(one, token=2))
+    checker = EventChecker()
     for event in (made, one, replace(one, what="released")):
-        book.hear(event)
+        checker.read(event)
     with pytest.raises(KeyError):
-        book.hear(replace(one, what="lost"))
+        checker.read(replace(one, what="lost"))
 
 
 def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes of semaphores occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        for outcomes in steps(SemaphoreStroll(walk_rng(0, number)), Machine(level=LEVEL)):
+        for outcomes in steps(SemaphoreWalk(walk_rng(0, number)), Machine(level=LEVEL)):
             met.update(type(outcome).__name__ for outcome in outcomes)
     assert met >= {
         Queued.__name__,
@@ -193,6 +197,4 @@ def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> No
     """The check of a command predicts its refusal, and changes nothing."""
     machine = Machine(level=LEVEL)
     successes = {"SemaphoreSet", "SemaphoreDeleted", "UnitsGranted", "UnitsReleased"}
-    check_predictions(
-        SemaphoreStroll(walk_rng(seed, number)), machine, machine.semaphores, successes
-    )
+    check_predictions(SemaphoreWalk(walk_rng(seed, number)), machine, machine.semaphores, successes)

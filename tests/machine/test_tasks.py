@@ -853,9 +853,9 @@ class TestSnapshot:
         for step in (drive, loaded):
             step.wall(2_005)
             step.ask(PutTasks("q", (NewTask("n"),)), CloseSession("1-s"))
-        assert drive.told == loaded.told
+        assert drive.outcomes == loaded.outcomes
         assert drive.machine.full_digest(cbor.encode) == loaded.machine.full_digest(cbor.encode)
-        assert any(isinstance(told[2], SessionClosed) for told in loaded.told)
+        assert any(isinstance(told[2], SessionClosed) for told in loaded.outcomes)
 
     @pytest.mark.parametrize(
         ("table", "number", "place", "value"),

@@ -75,7 +75,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import commands
 from tests.machine.drive import listed
 from tests.machine.naive import NaiveSession, as_modelled
-from tests.machine.returns import Returns
+from tests.machine.returns import KeptPositionsModel
 from tests.machine.snapshots import reloaded
 from tests.walks import scaled, walk_rng
 
@@ -163,15 +163,15 @@ class Model:
         self.tasks: list[MTask] = []
         self.runs: list[MRun] = []
         self.waits: list[MWait] = []
-        self.returns = Returns()
+        self.returns = KeptPositionsModel()
         self.stops: list[tuple[str, str, str, int]] = []  # pool, task, session, token
-        self.told: list[RequestOutcome] = []
+        self.outcomes: list[RequestOutcome] = []
         self.settled: set[RequestId] = set()
         self.freed: list[str] = []  # pools to check first
 
     def apply(self, index: int, batch: LogEntry) -> list[RequestOutcome]:
         """Apply an entry."""
-        self.index, self.told = index, []
+        self.index, self.outcomes = index, []
         self.time_ms = max(self.time_ms, batch.now_ms)
         self.wall_ms = batch.wall_ms
         while due := [
@@ -218,9 +218,9 @@ class Model:
                 assert request.command is not None
                 self.freed = []
                 outcome = self.command(request.command, id)
-                self.told.append(RequestOutcome(id, outcome))
+                self.outcomes.append(RequestOutcome(id, outcome))
                 self.hand_out([*self.freed, *POOLS])
-        return self.told
+        return self.outcomes
 
     # Queries.
 
@@ -298,7 +298,7 @@ class Model:
 
     def tell(self, wait: MWait, outcome: Outcome) -> None:
         self.waits.remove(wait)
-        self.told.append(RequestOutcome(wait.request, outcome))
+        self.outcomes.append(RequestOutcome(wait.request, outcome))
         self.settled.add(wait.request)
 
     def let_go(self, run: MRun) -> None:
@@ -1070,7 +1070,7 @@ def schedule_of(view: TaskView) -> Schedule | None:
     )
 
 
-class Laws:
+class Invariants:
     """Invariants that can be checked with outcomes and views only."""
 
     def __init__(self, some_are_choosy: bool) -> None:
@@ -1116,7 +1116,7 @@ class Laws:
 def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
     """Run a walk, and return the types of its outcomes."""
     walk = Walk(walk_rng(seed, number))
-    machine, model, laws = Machine(), Model(), Laws(walk.some_are_choosy)
+    machine, model, invariants = Machine(), Model(), Invariants(walk.some_are_choosy)
     met: set[str] = set()
     index = 0
     for _ in range(entries):
@@ -1126,7 +1126,7 @@ def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
         told = [RequestOutcome(answer.request, as_modelled(answer.outcome)) for answer in answers]
         assert told == model.apply(index, batch)
         looks_alike(machine, model)
-        laws.look(machine, answers)
+        invariants.look(machine, answers)
         walk.read(answers)
         met.update(type(answer.outcome).__name__ for answer in answers)
         if walk.rng.random() < 0.05:

@@ -21,7 +21,7 @@ from coterie.api.tickets import (
 )
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
-from tests.machine.naive import Stroll
+from tests.machine.naive import PrimitiveWalk
 from tests.machine.ticket_model import TicketModel
 from tests.machine.walk_checks import (
     ENTRIES,
@@ -37,7 +37,7 @@ NAMES = ("printers", "seats")
 TICKETS = ("a", "b", "c")
 
 
-class TicketStroll(Stroll):
+class TicketWalk(PrimitiveWalk):
     """Uses few resources with few tickets, so that claims have to wait."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -76,7 +76,7 @@ class TicketStroll(Stroll):
 @pytest.mark.parametrize("number", WALKS)
 def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
     """Compare all outcomes, views and deadlines."""
-    walk, machine, model = TicketStroll(walk_rng(seed, number)), Machine(), TicketModel()
+    walk, machine, model = TicketWalk(walk_rng(seed, number)), Machine(), TicketModel()
     for _ in range(ENTRIES):
         compare_step(walk, machine, model)
         for name in NAMES:
@@ -97,16 +97,16 @@ def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", WALKS)
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """With equal outcomes, digests and snapshots."""
-    check_snapshots(TicketStroll(walk_rng(seed, number)))
+    check_snapshots(TicketWalk(walk_rng(seed, number)))
 
 
 @pytest.mark.parametrize("number", WALKS)
 def test_a_ticket_has_only_one_claimant(number: int, seed: int) -> None:
     """Judged by the events alone."""
-    walk, machine, book = TicketStroll(walk_rng(seed, number)), Machine(), Book()
+    walk, machine, checker = TicketWalk(walk_rng(seed, number)), Machine(), EventChecker()
     for _ in steps(walk, machine):
         for event in machine.core.events:
-            book.hear(event)
+            checker.read(event)
         pictures: dict[tuple[str, str], TicketView] = {}
         for name in NAMES:
             info = machine.tickets.view(name, machine.now_ms)
@@ -118,13 +118,13 @@ def test_a_ticket_has_only_one_claimant(number: int, seed: int) -> None:
                 assert not (free if waiter.ticket is None else waiter.ticket in free), (
                     "a free ticket is kept"
                 )
-        assert {key: (t.issuer, t.token) for key, t in pictures.items()} == book.issued
+        assert {key: (t.issuer, t.token) for key, t in pictures.items()} == checker.issued
         assert {
             key: (t.claimant, t.claim_token) for key, t in pictures.items() if t.claimant
-        } == book.claimed
+        } == checker.claimed
 
 
-class Book:
+class EventChecker:
     """Records the issuer and the claimant of each ticket, as (session, token), from the events."""
 
     def __init__(self) -> None:
@@ -132,7 +132,7 @@ class Book:
         self.claimed: dict[tuple[str, str], tuple[str | None, int]] = {}
         self.newest = 0
 
-    def hear(self, event: Event) -> None:
+    def read(self, event: Event) -> None:
         """Read one event."""
         if event.kind != "ticket":
             return
@@ -162,20 +162,20 @@ def test_the_checker_detects_errors() -> None:
     """A second claimant, and a claim on an unknown ticket."""
     issued = Event("issued", "ticket", "seats", "1-s", 1, (("ticket", "a"),))
     granted = replace(issued, what="granted", session="2-s", token=2)
-    book = Book()
+    checker = EventChecker()
     with pytest.raises(AssertionError):
-        book.hear(granted)
-    book = Book()
-    book.hear(issued)
-    book.hear(granted)
+        checker.read(granted)
+    checker = EventChecker()
+    checker.read(issued)
+    checker.read(granted)
     with pytest.raises(AssertionError):
-        book.hear(replace(granted, session="3-s", token=3))
+        checker.read(replace(granted, session="3-s", token=3))
 
 
 def test_the_walks_cover_every_outcome() -> None:
     met: set[str] = set()
     for number in WALKS:
-        for outcomes in steps(TicketStroll(walk_rng(0, number)), Machine()):
+        for outcomes in steps(TicketWalk(walk_rng(0, number)), Machine()):
             met.update(type(outcome).__name__ for outcome in outcomes)
     assert met >= {
         Queued.__name__,
@@ -199,4 +199,4 @@ def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> No
     """It changes nothing."""
     machine = Machine()
     successes = {"TicketClaimed", "TicketIssued", "TicketReleased", "TicketRevoked"}
-    check_predictions(TicketStroll(walk_rng(seed, number)), machine, machine.tickets, successes)
+    check_predictions(TicketWalk(walk_rng(seed, number)), machine, machine.tickets, successes)

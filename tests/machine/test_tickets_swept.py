@@ -147,7 +147,7 @@ def test_an_orphaned_ticket_is_not_granted() -> None:
     drive.one(ReleaseTicket(claimant, "r", "t"))
     assert isinstance(drive.one(waits), Queued)
     drive.ask(IssueTicket(claimant, "r", "t"))
-    granted = [outcome for *_, outcome in drive.told if isinstance(outcome, TicketClaimed)]
+    granted = [outcome for *_, outcome in drive.outcomes if isinstance(outcome, TicketClaimed)]
     assert {outcome.session for outcome in granted} == {native}
 
 
@@ -192,7 +192,7 @@ def test_a_sweep_emits_events_in_order_of_issue() -> None:
 
 
 @dataclass
-class PlainTicket:
+class ModelTicket:
     """A ticket of the model; `claim` is (session, order)."""
 
     issuer: str | None
@@ -202,19 +202,19 @@ class PlainTicket:
 
 
 @dataclass
-class PlainResource:
+class ModelResource:
     is_lock: bool
-    tickets: dict[str, PlainTicket] = field(default_factory=dict)
+    tickets: dict[str, ModelTicket] = field(default_factory=dict)
 
 
 @dataclass
-class Plain:
+class TicketdModel:
     """A model of ticketd, from its specification. Its answers are words."""
 
     now_ms: int = 0
     count: int = 0
     sessions: dict[str, tuple[int, int]] = field(default_factory=dict)
-    resources: dict[str, PlainResource] = field(default_factory=dict)
+    resources: dict[str, ModelResource] = field(default_factory=dict)
 
     def until(self, now_ms: int) -> None:
         """Run all sweeps up to a time."""
@@ -291,26 +291,26 @@ class Plain:
         del resource.tickets[command.name]
         return "ok"
 
-    def issue(self, command: IssueTicket, resource: PlainResource | None) -> str:
+    def issue(self, command: IssueTicket, resource: ModelResource | None) -> str:
         if resource is not None and resource.is_lock:
             return "wrong kind"
         self.refresh(command.session)
-        resource = self.resources.setdefault(command.name, PlainResource(False))
-        ticket = resource.tickets.setdefault(command.ticket, PlainTicket(None, b"", self.count))
+        resource = self.resources.setdefault(command.name, ModelResource(False))
+        ticket = resource.tickets.setdefault(command.ticket, ModelTicket(None, b"", self.count))
         ticket.issuer, ticket.data = command.session, command.data or b""
         return "ok"
 
-    def lock(self, command: LockResource, resource: PlainResource | None) -> str:
+    def lock(self, command: LockResource, resource: ModelResource | None) -> str:
         if resource is not None and not resource.is_lock:
             return "wrong kind"
-        resource = self.resources.setdefault(command.name, PlainResource(True))
-        ticket = resource.tickets.setdefault(command.name, PlainTicket(None, b"", self.count))
+        resource = self.resources.setdefault(command.name, ModelResource(True))
+        ticket = resource.tickets.setdefault(command.name, ModelTicket(None, b"", self.count))
         if ticket.issuer not in {None, command.session}:
             return "none"
         ticket.issuer = command.session
         return "ok"
 
-    def claim(self, id: str, resource: PlainResource) -> str:
+    def claim(self, id: str, resource: ModelResource) -> str:
         """Return the ticket that the session has held longest, or the free one that was issued first."""
         if resource.is_lock:
             return "wrong kind"
@@ -371,7 +371,7 @@ def any_command(rng: random.Random, sessions: list[str]) -> Command:
 def test_tickets_behave_like_those_of_ticketd(number: int, seed: int) -> None:
     """Compare all outcomes and the whole state, with snapshots in between."""
     rng = walk_rng(seed, number)
-    drive, plain = Drive(), Plain()
+    drive, plain = Drive(), TicketdModel()
     sessions: list[str] = []
     now_ms = 0
     for _ in range(ENTRIES):

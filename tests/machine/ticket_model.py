@@ -23,7 +23,7 @@ from coterie.api.tickets import (
     TicketRevoked,
     TicketView,
 )
-from tests.machine.naive import Naive, NaiveWait
+from tests.machine.naive import NaiveWait, PrimitiveModel
 
 
 def ticket_view(
@@ -73,7 +73,7 @@ class ModelTicket:
 
 
 @dataclass
-class TicketModel(Naive):
+class TicketModel(PrimitiveModel):
     """All tickets in order of first issue, and all waits; `wants` is (ticket, another)."""
 
     tickets: list[ModelTicket] = field(default_factory=list)

@@ -31,7 +31,7 @@ LATE = 2**40
 """A log position after all others, so that refusals are not repeated."""
 
 
-class Asker:
+class NodeState:
     """The state of a node: number of its start, numbers of requests, and waiting requests."""
 
     def __init__(self, name: str) -> None:
@@ -61,7 +61,7 @@ class Walk:
         self.rng = rng
         self.several = several
         self.now_ms = 0
-        self.askers = {name: Asker(name) for name in NODES}
+        self.nodes = {name: NodeState(name) for name in NODES}
         self.sessions: list[str] = []
         self.grants: list[LockGranted] = []
         self.keyed: list[LogRequest] = []
@@ -99,7 +99,7 @@ class Walk:
                     LockGranted(lock.name, outcome.session, lock.token, lock.shared)
                     for lock in outcome.locks
                 ]
-            asker = self.askers[answer.request.node]
+            asker = self.nodes[answer.request.node]
             if answer.request.boot != asker.boot:
                 continue
             if isinstance(outcome, Queued):
@@ -113,7 +113,7 @@ class Walk:
 
     def group(self, node: str) -> Group:
         """Return the group of one node."""
-        rng, asker = self.rng, self.askers[node]
+        rng, asker = self.rng, self.nodes[node]
         boot = asker.boot
         if rng.random() < 0.02:
             asker.restart()
@@ -136,7 +136,7 @@ class Walk:
             asker.heard = self.index
         return Group(Origin(node, boot), asker.ack, tuple(requests), asker.heard)
 
-    def request(self, asker: Asker) -> LogRequest:
+    def request(self, asker: NodeState) -> LogRequest:
         """Return a new request of a node, or a client's repeat with the same key."""
         rng = self.rng
         asker.seq += rng.choice((1, 1, 1, 2))
@@ -156,7 +156,7 @@ class Walk:
         asker.open[request.seq] = request
         return request
 
-    def command(self, asker: Asker) -> Command:
+    def command(self, asker: NodeState) -> Command:
         """Return a random command."""
         rng = self.rng
         dice = rng.random()

@@ -8,13 +8,13 @@ from coterie.api.base import Outcome, Queued
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Primitive
 from coterie.wire import cbor
-from tests.machine.naive import Naive, Stroll, batch_of, records_of, step
+from tests.machine.naive import PrimitiveModel, PrimitiveWalk, batch_of, records_of, step
 from tests.machine.snapshots import encoded_state, reloaded
 
 ENTRIES = 150
 
 
-def steps(walk: Stroll, machine: Machine) -> Iterator[list[Outcome]]:
+def steps(walk: PrimitiveWalk, machine: Machine) -> Iterator[list[Outcome]]:
     """Apply the entries of a walk, and yield the outcomes of each."""
     for _ in range(ENTRIES):
         outcomes = step(machine, *walk.entry(machine.next_deadline_ms()))
@@ -22,7 +22,7 @@ def steps(walk: Stroll, machine: Machine) -> Iterator[list[Outcome]]:
         yield [outcome for _, outcome in outcomes]
 
 
-def compare_step(walk: Stroll, machine: Machine, model: Naive) -> None:
+def compare_step(walk: PrimitiveWalk, machine: Machine, model: PrimitiveModel) -> None:
     """Apply the next entry to both, and compare outcomes, deadlines and sessions."""
     now_ms, commands = walk.entry(machine.next_deadline_ms())
     outcomes = step(machine, now_ms, commands)
@@ -32,7 +32,7 @@ def compare_step(walk: Stroll, machine: Machine, model: Naive) -> None:
     assert records_of(machine) == model.records()
 
 
-def check_snapshots(walk: Stroll, level: int = 1) -> None:
+def check_snapshots(walk: PrimitiveWalk, level: int = 1) -> None:
     """Check that a machine that is reloaded at times has the outcomes and digests of the original."""
     original, loaded = Machine(level=level), Machine(level=level)
     reloads = set(walk.rng.sample(range(ENTRIES), 5))
@@ -48,7 +48,7 @@ def check_snapshots(walk: Stroll, level: int = 1) -> None:
 
 
 def check_predictions(
-    walk: Stroll, machine: Machine, primitive: Primitive, successes: set[str]
+    walk: PrimitiveWalk, machine: Machine, primitive: Primitive, successes: set[str]
 ) -> None:
     """Check that the checks of a primitive predict each refusal, and change nothing.
 

@@ -19,7 +19,7 @@ def test_some_are_left_for_the_disk_and_the_peers() -> None:
     assert is_one_left()
 
 
-def test_the_reserve_works_without_any_free_descriptor() -> None:
+def test_the_check_works_without_any_free_descriptor() -> None:
     """The functions raise no exception."""
     taken: list[int] = []
     with scarce_descriptors():

@@ -33,7 +33,7 @@ STEP_S = 0.002
 START_S = 1000.0
 
 
-class Toy:
+class FakeMachine:
     """A simple state machine that records applied entries, with a queue of payloads to propose.
 
     Attributes:
@@ -111,7 +111,7 @@ class Toy:
             raise ArithmeticError(f"callback of {payload!r}")
 
 
-class PatientDumper:
+class ManualDumper:
     """An inline dumper whose result is available only when the test allows it.
 
     Attributes:
@@ -341,7 +341,7 @@ class Network(abc.ABC):
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """A machine of the group, whose disk remains when its engine ends.
+    """A member of the group, whose disk remains when its engine ends.
 
     Attributes:
         doings: its visible actions, in order: "sync", or a packet that it sent.
@@ -349,9 +349,9 @@ class Member:
 
     name: str
     disk: SimDisk
-    toy: Toy = field(default_factory=Toy)
+    machine: FakeMachine = field(default_factory=FakeMachine)
     engine: Engine | None = None
-    dumper: PatientDumper | None = None
+    dumper: ManualDumper | None = None
     doings: list[str | Packet] = field(default_factory=list)
 
 
@@ -398,9 +398,9 @@ class Group(Network):
         assert engine is not None, f"{name} does not run"
         return engine
 
-    def toy(self, name: str) -> Toy:
+    def machine(self, name: str) -> FakeMachine:
         """Return the state machine of a member."""
-        return self.members[name].toy
+        return self.members[name].machine
 
     def disk(self, name: str) -> SimDisk:
         """Return the disk of a member."""
@@ -454,12 +454,12 @@ class Group(Network):
         """
         member = self.members[name]
         assert member.engine is None, f"{name} runs already"
-        toy = Toy()
-        toy.queue = member.toy.queue
-        member.toy = toy
+        machine = FakeMachine()
+        machine.queue = member.machine.queue
+        member.machine = machine
         member.disk.on_sync = lambda _: member.doings.append("sync")
         store = SnapshotStore(member.disk)
-        dumper = PatientDumper(store)
+        dumper = ManualDumper(store)
         engine = Engine(
             node=name,
             identity=self.identities.get(name, ""),
@@ -467,7 +467,7 @@ class Group(Network):
             journal=Journal.open(member.disk, segment_bytes=self._segment_bytes, reserve=False),
             snapshots=store,
             dumper=dumper,
-            application=toy,
+            application=machine,
             rng=random.Random(f"{self._seed} {name} {member.disk.life}"),
             settings=self.settings,
         )
@@ -549,14 +549,14 @@ class Group(Network):
 
     def propose(self, name: str, *payloads: bytes) -> None:
         """Queue payloads at a member, which appends them while it is the leader."""
-        self.toy(name).queue.extend(payloads)
+        self.machine(name).queue.extend(payloads)
 
     def commit(self, *payloads: bytes) -> None:
         """Let the leader append payloads, and all running members apply them."""
         leader = self.leader
         assert leader is not None
         self.propose(leader, *payloads)
-        self.until(lambda: not self.toy(leader).queue and self.is_level())
+        self.until(lambda: not self.machine(leader).queue and self.is_level())
 
 
 def founders_of(names: Iterable[str], prefix: str = "") -> Members:

@@ -259,7 +259,7 @@ def test_the_next_entry_travels_while_the_one_before_is_applied(
     leader.receive("b", has_it)
     group.propose("a", b"second")
     doings: list[object] = []
-    monkeypatch.setattr(group.toy("a"), "apply", lambda _, payload: doings.append(payload))
+    monkeypatch.setattr(group.machine("a"), "apply", lambda _, payload: doings.append(payload))
 
     def ahead() -> None:
         leader.send_ahead(lambda *sent: doings.append(frames.decode(sent[1])), lambda: None)
@@ -320,7 +320,7 @@ def test_a_late_duplicate_of_an_old_append_erases_nothing(make: Make) -> None:
     )
     group.heal()
     group.until(group.is_level)
-    assert group.toy("b").payloads == [b"one", b"two", b"three", *numbered(5)]
+    assert group.machine("b").payloads == [b"one", b"two", b"three", *numbered(5)]
 
 
 def test_an_old_append_confirms_only_the_entries_that_it_proves(make: Make) -> None:
@@ -375,7 +375,7 @@ def test_a_conflict_of_200_entries_is_repaired_in_one_round_trip(make: Make) -> 
     assert leader is not None
     group.propose(leader, *numbered(220, "new"))
     group.until(lambda: group.engine(leader).commit_index > 220)
-    group.toy("a").queue.clear()
+    group.machine("a").queue.clear()
     group.heal()
     mark = len(group.sent)
     group.until(group.is_level)
@@ -385,7 +385,7 @@ def test_a_conflict_of_200_entries_is_repaired_in_one_round_trip(make: Make) -> 
         if p.source == "a" and isinstance(p.message, AppendResponse) and not p.message.success
     ]
     assert 1 <= len(refusals) <= 2
-    assert group.toy("a").payloads == numbered(220, "new")
+    assert group.machine("a").payloads == numbered(220, "new")
 
 
 def test_a_leader_that_differs_in_a_final_entry_stops_the_process(make: Make) -> None:
@@ -810,7 +810,7 @@ def test_an_isolated_leader_never_answers_a_read_with_an_old_index(make: Make) -
     leader = group.leader
     assert leader is not None
     group.propose(leader, b"newer")
-    group.until(lambda: b"newer" in group.toy(leader).payloads)
+    group.until(lambda: b"newer" in group.machine(leader).payloads)
     group.run(1.0)
     assert told == [None]
 
@@ -864,7 +864,7 @@ def test_a_proposal_that_commits_is_ok(make: Make) -> None:
     group = make()
     group.elect("a")
     group.commit(*numbered(3))
-    assert group.toy("a").outcomes == [(payload, ProposalResult.OK) for payload in numbered(3)]
+    assert group.machine("a").outcomes == [(payload, ProposalResult.OK) for payload in numbered(3)]
 
 
 def test_a_follower_takes_no_command(make: Make) -> None:
@@ -873,8 +873,8 @@ def test_a_follower_takes_no_command(make: Make) -> None:
     group.elect("a")
     group.propose("b", b"x")
     group.run(0.5)
-    assert list(group.toy("b").queue) == [b"x"]
-    assert group.toy("b").outcomes == []
+    assert list(group.machine("b").queue) == [b"x"]
+    assert group.machine("b").outcomes == []
 
 
 def test_a_leader_takes_no_command_before_its_term_has_begun(make: Make) -> None:
@@ -885,7 +885,7 @@ def test_a_leader_takes_no_command_before_its_term_has_begun(make: Make) -> None
     assert group.leader is not None
     group.propose(group.leader, b"x")
     group.run(0.2)
-    assert list(group.toy(group.leader).queue) == [b"x"]
+    assert list(group.machine(group.leader).queue) == [b"x"]
 
 
 def test_one_entry_is_in_progress_at_a_time(make: Make) -> None:
@@ -896,7 +896,7 @@ def test_one_entry_is_in_progress_at_a_time(make: Make) -> None:
     group.propose("a", *numbered(5))
     group.run(0.1)
     assert engine.last_index - engine.commit_index == 1
-    assert len(group.toy("a").queue) == 4
+    assert len(group.machine("a").queue) == 4
 
 
 def test_followers_learn_of_a_commit_without_waiting_for_a_heartbeat(make: Make) -> None:
@@ -908,7 +908,7 @@ def test_followers_learn_of_a_commit_without_waiting_for_a_heartbeat(make: Make)
     group.until(lambda: bool(group.sent_by("a", Append)) and group.sent[-1].due < group.steps - 5)
     group.propose("a", b"x")
     group.run(0.012)
-    assert all(b"x" in group.toy(name).payloads for name in group.names)
+    assert all(b"x" in group.machine(name).payloads for name in group.names)
 
 
 def test_a_notice_of_a_commit_is_not_answered(make: Make) -> None:
@@ -963,11 +963,11 @@ def test_an_overwritten_proposal_ends_discarded(make: Make) -> None:
     group.isolate("a")
     group.propose("a", b"lost")
     group.until(lambda: group.leader in ("b", "c"), within=3.0)
-    assert group.toy("a").outcomes == []
+    assert group.machine("a").outcomes == []
     group.heal()
     group.until(group.is_level)
-    assert group.toy("a").outcome_of(b"lost") is ProposalResult.DISCARDED
-    assert b"lost" not in group.toy("a").payloads
+    assert group.machine("a").outcome_of(b"lost") is ProposalResult.DISCARDED
+    assert b"lost" not in group.machine("a").payloads
     assert engine.role == "follower"
 
 
@@ -978,9 +978,9 @@ def test_a_proposal_of_a_deposed_leader_can_end_unknown(make: Make) -> None:
     group.isolate("a")
     group.propose("a", b"adrift")
     group.until(lambda: not engine.is_leader)
-    assert group.toy("a").outcome_of(b"adrift") is None
+    assert group.machine("a").outcome_of(b"adrift") is None
     group.run(group.settings.election_max + 0.1)
-    assert group.toy("a").outcome_of(b"adrift") is ProposalResult.UNKNOWN
+    assert group.machine("a").outcome_of(b"adrift") is ProposalResult.UNKNOWN
 
 
 def test_a_proposal_of_a_deposed_leader_that_was_committed_after_all_ends_ok(make: Make) -> None:
@@ -993,11 +993,13 @@ def test_a_proposal_of_a_deposed_leader_that_was_committed_after_all_ends_ok(mak
     assert group.engine("b").last_index == engine.last_index
     group.isolate("a")
     group.until(lambda: group.leader in ("b", "c"), within=3.0)
-    group.until(lambda: group.leader in ("b", "c") and b"kept" in group.toy(group.leader).payloads)
+    group.until(
+        lambda: group.leader in ("b", "c") and b"kept" in group.machine(group.leader).payloads
+    )
     group.heal()
     group.until(group.is_level)
     assert engine.role == "follower"
-    assert group.toy("a").outcome_of(b"kept") is ProposalResult.OK
+    assert group.machine("a").outcome_of(b"kept") is ProposalResult.OK
 
 
 def test_every_proposal_of_a_deposed_leader_is_settled_also_by_a_snapshot(make: Make) -> None:
@@ -1013,48 +1015,48 @@ def test_every_proposal_of_a_deposed_leader_is_settled_also_by_a_snapshot(make: 
     leader = group.leader
     assert leader is not None
     group.propose(leader, *numbered(45, "kept"))
-    group.until(lambda: not group.toy(leader).queue and group.engine(leader).first_index > 20)
-    assert engine.snapshots_installed == 0 and group.toy("a").outcomes == []
+    group.until(lambda: not group.machine(leader).queue and group.engine(leader).first_index > 20)
+    assert engine.snapshots_installed == 0 and group.machine("a").outcomes == []
     group.heal()
     group.until(group.is_level)
     assert engine.snapshots_installed == 1
     group.run(2.0)
     for payload in numbered(90, "lost"):
-        assert group.toy("a").outcome_of(payload) in (
+        assert group.machine("a").outcome_of(payload) in (
             ProposalResult.UNKNOWN,
             ProposalResult.DISCARDED,
         )
-    assert group.toy("a").payloads == numbered(45, "kept")
+    assert group.machine("a").payloads == numbered(45, "kept")
 
 
 def test_an_exception_in_apply_comes_out_of_the_round(make: Make) -> None:
     """The process ends, instead of applying the entry again on every tick."""
     group = make()
     group.elect("a")
-    group.toy("b").raise_on = b"bad"
+    group.machine("b").raise_on = b"bad"
     group.propose("a", b"bad", b"good")
     with pytest.raises(ArithmeticError):
         group.run(1.0)
-    assert [payload for _, payload in group.toy("b").applied] == [b"bad"]
+    assert [payload for _, payload in group.machine("b").applied] == [b"bad"]
     group.restart("b")
     group.until(group.is_level)
-    assert group.toy("b").payloads == [b"bad", b"good"]
+    assert group.machine("b").payloads == [b"bad", b"good"]
 
 
 def test_an_exception_in_a_callback_applies_nothing_twice(make: Make) -> None:
     """It ends the process like any internal error; the state contains the entry once."""
     group = make()
     group.elect("a")
-    group.toy("a").raise_on_outcome = b"odd"
+    group.machine("a").raise_on_outcome = b"odd"
     group.propose("a", b"odd")
     with pytest.raises(ArithmeticError):
         group.run(1.0)
-    assert group.toy("a").payloads.count(b"odd") == 1
+    assert group.machine("a").payloads.count(b"odd") == 1
     group.restart("a")
     group.until(group.is_level)
     group.commit(b"even")
     for name in group.names:
-        assert group.toy(name).payloads == [b"odd", b"even"]
+        assert group.machine(name).payloads == [b"odd", b"even"]
 
 
 def test_an_oversized_payload_is_refused(make: Make) -> None:
@@ -1080,7 +1082,7 @@ def test_an_entry_of_an_unknown_kind_stops_the_process(make: Make, command: byte
     group.inject("a", "b", message)
     with pytest.raises(EngineFault, match="entry 2 has the unknown kind"):
         group.run(0.01)
-    assert group.toy("b").log == []
+    assert group.machine("b").log == []
 
 
 def test_a_long_log_is_applied_in_bounded_parts(make: Make) -> None:
@@ -1107,18 +1109,18 @@ def test_a_log_of_slow_entries_is_applied_in_parts_of_limited_time(
     group.elect("a")
     group.commit(*numbered(30))
     group.restart("b")
-    toy, steps = group.toy("b"), []
-    apply = toy.apply
+    machine, steps = group.machine("b"), []
+    apply = machine.apply
 
     def apply_slowly(index: int, payload: bytes) -> None:
         group.steps += 1
         apply(index, payload)
 
     def watch() -> bool:
-        steps.append(len(toy.applied))
+        steps.append(len(machine.applied))
         return group.is_level()
 
-    monkeypatch.setattr(toy, "apply", apply_slowly)
+    monkeypatch.setattr(machine, "apply", apply_slowly)
     group.until(watch)
     assert max(after - before for before, after in itertools.pairwise(steps)) == 3
 
@@ -1129,10 +1131,10 @@ def test_a_round_applies_a_limited_number_of_bytes(make: Make) -> None:
     group.elect("a")
     group.commit(*(bytes(300) for _ in range(30)))
     group.restart("b")
-    toy, steps = group.toy("b"), []
+    machine, steps = group.machine("b"), []
 
     def watch() -> bool:
-        steps.append(len(toy.applied))
+        steps.append(len(machine.applied))
         return group.is_level()
 
     group.until(watch)
@@ -1186,7 +1188,7 @@ def test_a_follower_far_behind_gets_a_snapshot_in_chunks(make: Make) -> None:
     far_behind(group)
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
     chunks = [p for p in group.sent_by("a", Snapshot) if p.message.data]
     assert len(chunks) > 5
     assert all(len(p.message.data) <= 100 for p in chunks)
@@ -1210,7 +1212,7 @@ def test_a_snapshot_arrives_through_loss_duplicates_and_disorder(make: Make, see
         if group.is_level():
             break
     assert group.is_level(), group.describe()
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
     assert group.engine("b").snapshots_installed == 1
 
 
@@ -1225,13 +1227,13 @@ def test_a_follower_responds_while_it_decodes_a_snapshot(make: Make, meanwhile: 
     group.crash("c" if meanwhile == "nothing" else "a")
     group.run(5.0)
     assert group.leader == ("a" if meanwhile == "nothing" else "c")
-    assert (engine.snapshots.latest, group.toy("b").loads) == (None, [])
+    assert (engine.snapshots.latest, group.machine("b").loads) == (None, [])
     may_decode.set()
     assert engine._decoding is not None
     engine._decoding.result()
     if meanwhile == "restart":
         group.restart("b")
-    group.until(lambda: group.toy("b").payloads == numbered(100), within=10.0)
+    group.until(lambda: group.machine("b").payloads == numbered(100), within=10.0)
     assert not group.engine("b").is_decoding
 
 
@@ -1243,7 +1245,7 @@ def test_a_receiver_that_restarts_in_the_middle_begins_again(make: Make) -> None
     group.restart("b")
     assert group.engine("b").applied_index == 1
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
 
 
 def test_a_sender_that_restarts_in_the_middle_does_no_harm(make: Make) -> None:
@@ -1253,7 +1255,7 @@ def test_a_sender_that_restarts_in_the_middle_does_no_harm(make: Make) -> None:
     group.until(lambda: any(p.message.offset >= 500 for p in group.sent_by("b", SnapshotResponse)))
     group.restart("a")
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
 
 
 def test_a_new_leader_with_an_older_snapshot_is_listened_to(make: Make) -> None:
@@ -1273,7 +1275,7 @@ def test_a_new_leader_with_an_older_snapshot_is_listened_to(make: Make) -> None:
     group.until(lambda: any(p.message.offset >= 300 for p in group.sent_by("b", SnapshotResponse)))
     group.crash("a")
     group.until(lambda: group.leader == "c" and group.is_level())
-    assert group.toy("b").log == group.toy("c").log
+    assert group.machine("b").log == group.machine("c").log
 
 
 def test_an_entry_that_a_snapshot_swallowed_is_never_sent_as_an_empty_one(make: Make) -> None:
@@ -1297,7 +1299,7 @@ def test_an_entry_that_a_snapshot_swallowed_is_never_sent_as_an_empty_one(make: 
     group.heal()
     group.until(group.is_level)
     for name in group.names:
-        assert group.toy(name).payloads[-1] == b"swallowed"
+        assert group.machine(name).payloads[-1] == b"swallowed"
 
 
 def test_a_corrupt_chunk_is_refused_and_the_snapshot_asked_for_again(
@@ -1323,7 +1325,7 @@ def test_a_corrupt_chunk_is_refused_and_the_snapshot_asked_for_again(
     group.until(group.is_level)
     assert [p for p in group.sent_by("b", SnapshotResponse) if p.message.offset == 0]
     assert group.engine("b").snapshots_installed == 1
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
     assert caplog.text.count("cannot install a snapshot from a") == 1
 
 
@@ -1365,12 +1367,12 @@ def test_an_outdated_snapshot_is_answered_and_dropped(make: Make) -> None:
     far_behind(group)
     group.until(group.is_level)
     head, data = state_file(group, "a")
-    engine, log = group.engine("b"), list(group.toy("b").log)
+    engine, log = group.engine("b"), list(group.machine("b").log)
     commit = engine.commit_index
     assert head.index < commit
     group.inject("a", "b", Snapshot(term=engine.term, beat=1, head=head, offset=0, data=data))
     group.step()
-    assert group.toy("b").log == log
+    assert group.machine("b").log == log
     answer = group.sent_by("b", AppendResponse)[-1].message
     assert (answer.success, answer.next_index) == (True, commit + 1)
     assert engine.commit_index == commit
@@ -1389,7 +1391,7 @@ def test_a_dump_in_progress_does_not_trim_the_log_of_a_received_snapshot(make: M
     leader = group.leader
     assert leader is not None
     group.propose("a", *numbered(70, "q"))
-    group.until(lambda: not group.toy("a").queue)
+    group.until(lambda: not group.machine("a").queue)
     group.run(0.1)
     group.heal()
     group.until(group.is_level)
@@ -1397,7 +1399,7 @@ def test_a_dump_in_progress_does_not_trim_the_log_of_a_received_snapshot(make: M
     assert dumper.cancelled == 1
     dumper.is_held = False
     group.commit(*numbered(30, "r"))
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
 
 
 def test_a_leader_does_not_step_down_during_a_long_transfer(make: Make) -> None:
@@ -1441,7 +1443,7 @@ def test_a_compaction_waits_for_a_snapshot_on_its_way(make: Make) -> None:
     group.until(lambda: group.engine("b").snapshots_installed == 1)
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
-    assert sending is not None and group.toy("b").loads == [sending.index]
+    assert sending is not None and group.machine("b").loads == [sending.index]
     group.commit(*numbered(30, "r"))
     assert group.engine("a").first_index > first
 
@@ -1458,10 +1460,10 @@ def test_a_snapshot_on_its_way_is_kept_until_it_has_arrived(make: Make) -> None:
     group.propose("a", *numbered(150, "q"))
     group.until(lambda: engine.snapshots.latest != sending)
     held.release()
-    group.until(lambda: bool(group.toy("b").loads))
-    assert group.toy("b").loads == [sending.index]
+    group.until(lambda: bool(group.machine("b").loads))
+    assert group.machine("b").loads == [sending.index]
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
     assert [file for file in group.disk("a").names() if str(sending.index) in file] == []
 
 
@@ -1471,18 +1473,18 @@ def test_a_failed_dump_is_reported_and_retried(
     """The log is kept in the meantime, so nothing is lost."""
     group = make(settings=SMALL)
     engine = group.elect("a")
-    toy = group.toy("a")
+    machine = group.machine("a")
 
     def broken() -> Iterator[bytes]:
         raise ValueError("no dump today")
         yield b""
 
-    whole, toy.dump = toy.dump, broken  # type: ignore[method-assign]
+    whole, machine.dump = machine.dump, broken  # type: ignore[method-assign]
     group.commit(*numbered(50))
     assert engine.dumps_failed == 1
     assert "no dump today" in caplog.text
     assert (engine.first_index, engine.snapshots.latest) == (1, None)
-    toy.dump = whole  # type: ignore[method-assign]
+    machine.dump = whole  # type: ignore[method-assign]
     group.run(10.1)
     assert engine.snapshots.latest is not None
     assert engine.first_index > 1
@@ -1501,7 +1503,7 @@ def test_leadership_is_handed_over_under_load_without_unknown_outcomes(make: Mak
 
     def load_and(condition: Callable[[], bool]) -> Callable[[], bool]:
         def check() -> bool:
-            if len(group.toy("a").queue) < 3:
+            if len(group.machine("a").queue) < 3:
                 group.propose("a", next(load))
             return condition()
 
@@ -1515,8 +1517,8 @@ def test_leadership_is_handed_over_under_load_without_unknown_outcomes(make: Mak
     assert told == [None]
     assert group.engine("c").term == term + 1
     group.until(group.is_level)
-    assert {outcome for _, outcome in group.toy("a").outcomes} == {ProposalResult.OK}
-    assert len(group.toy("a").queue) >= 1
+    assert {outcome for _, outcome in group.machine("a").outcomes} == {ProposalResult.OK}
+    assert len(group.machine("a").queue) >= 1
 
 
 def test_without_a_target_the_most_recently_active_peer_takes_over(make: Make) -> None:
@@ -1581,11 +1583,11 @@ def test_a_hand_over_times_out_and_the_leader_continues(make: Make) -> None:
     engine.transfer("b", told.append)
     group.propose("a", b"x")
     group.run(group.settings.election_min - 0.01)
-    assert told == [] and list(group.toy("a").queue) == [b"x"]
+    assert told == [] and list(group.machine("a").queue) == [b"x"]
     group.run(0.05)
     assert told == ["transfer_timed_out"]
     assert engine.is_leader
-    assert group.toy("a").outcome_of(b"x") is ProposalResult.OK
+    assert group.machine("a").outcome_of(b"x") is ProposalResult.OK
 
 
 def test_a_hand_over_waits_until_the_target_has_caught_up(make: Make) -> None:
@@ -1674,7 +1676,7 @@ def test_a_restart_applies_nothing_that_is_not_known_to_be_committed(make: Make)
     engine = group.engine("b")
     assert (engine.commit_index, engine.applied_index) == (1, 1)
     assert engine.last_index > 5
-    assert group.toy("b").log == []
+    assert group.machine("b").log == []
 
 
 def test_a_whole_group_comes_back_from_a_power_loss(make: Make) -> None:
@@ -1687,7 +1689,7 @@ def test_a_whole_group_comes_back_from_a_power_loss(make: Make) -> None:
     for name in group.names:
         group.start(name)
     group.until(group.is_level)
-    assert group.toy("a").payloads == numbered(50)
+    assert group.machine("a").payloads == numbered(50)
 
 
 def refused(group: Group, name: str, match: str) -> None:
@@ -1770,7 +1772,7 @@ def test_a_snapshot_whose_journal_was_not_trimmed_yet_loses_nothing(make: Make) 
     disk = group.disk("b")
     chunks = [
         json.dumps([index, None if payload is None else payload.decode()]).encode()
-        for index, payload in group.toy("a").log
+        for index, payload in group.machine("a").log
         if index <= 30
     ]
     term = group.engine("a").term_at(30)
@@ -1781,7 +1783,7 @@ def test_a_snapshot_whose_journal_was_not_trimmed_yet_loses_nothing(make: Make) 
     assert (engine.first_index, engine.last_index) == (29, last)
     assert engine.commit_index == engine.applied_index == 30
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
 
 
 def test_a_received_snapshot_whose_journal_was_not_cleared_yet_is_taken(make: Make) -> None:
@@ -1805,7 +1807,7 @@ def test_a_received_snapshot_whose_journal_was_not_cleared_yet_is_taken(make: Ma
     engine = group.start("b")
     assert engine.first_index == engine.last_index == engine.applied_index == head.index
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("a").log
+    assert group.machine("b").log == group.machine("a").log
 
 
 def first_word_is_a_snapshot(make: Make) -> Group:
@@ -1842,4 +1844,4 @@ def dies_and_comes_back(group: Group, stop_at: int) -> None:
     group.until(lambda: "b" not in group.running)
     group.start("b")
     group.until(group.is_level)
-    assert group.toy("b").log == group.toy("c").log
+    assert group.machine("b").log == group.machine("c").log

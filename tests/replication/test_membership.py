@@ -78,7 +78,7 @@ def test_three_become_five_and_three_again(make: Make) -> None:
     group.crash("a")
     group.until(lambda: group.leader in ("d", "e"))
     group.commit(b"two of three")
-    assert group.toy("e").payloads == [*numbered(20), b"five", b"three", b"two of three"]
+    assert group.machine("e").payloads == [*numbered(20), b"five", b"three", b"two of three"]
 
 
 def test_a_learner_does_not_count(make: Make) -> None:
@@ -91,7 +91,7 @@ def test_a_learner_does_not_count(make: Make) -> None:
     group.propose("a", b"alone")
     group.run(0.3)
     assert group.engine("d").last_index == group.engine("a").last_index
-    assert b"alone" not in group.toy("a").payloads
+    assert b"alone" not in group.machine("a").payloads
     group.run(2.0)
     assert (group.leader, group.engine("d").leader) == (None, None)
     assert group.engine("d").elections_started == 0
@@ -253,7 +253,7 @@ def test_a_new_data_folder_is_not_elected_as_its_predecessor(make: Make) -> None
     assert change(group, with_node(now(group), "c", is_voter=True)) is None
     group.isolate("b")
     group.propose("a", *(b"%300d" % number for number in range(8)))
-    group.until(lambda: len(group.toy("a").payloads) == 8)
+    group.until(lambda: len(group.machine("a").payloads) == 8)
     group.crash("c")
     group.wipe("c")
     group.identities["c"] = "new"
@@ -314,9 +314,9 @@ def test_a_random_walk_of_changes_loses_nothing(make: Make, seed: int) -> None:
             payload = b"%d" % step
             group.propose(leader, payload)
             group.run(0.1)
-            if payload in group.toy(leader).payloads:
+            if payload in group.machine(leader).payloads:
                 acknowledged.append(payload)
-            group.toy(leader).queue.clear()
+            group.machine(leader).queue.clear()
         elif act == "crash":
             group.crash(name) if name in group.running else group.start(name)
         elif act == "cut":
@@ -336,6 +336,6 @@ def test_a_random_walk_of_changes_loses_nothing(make: Make, seed: int) -> None:
     assert group.leader is not None
     group.propose(group.leader, b"end")
     leader = group.leader
-    group.until(lambda: b"end" in group.toy(leader).payloads, within=30.0)
-    kept = group.toy(leader).payloads
+    group.until(lambda: b"end" in group.machine(leader).payloads, within=30.0)
+    kept = group.machine(leader).payloads
     assert [payload for payload in kept if payload in acknowledged] == acknowledged

@@ -107,7 +107,7 @@ def test_no_operation_of_the_engine_uses_pickle(
     group.until(group.is_level)
     group.commit(b"last")
     for name in group.names:
-        assert group.toy(name).payloads == [*numbered(30), *numbered(60, "q"), b"last"]
+        assert group.machine(name).payloads == [*numbered(30), *numbered(60, "q"), b"last"]
 
 
 async def test_three_drivers_live_without_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,7 +190,7 @@ async def test_a_bomb_sent_to_the_peer_port_does_not_go_off(bomb: bytes, target:
     assert not target.exists()
 
 
-class Deaf:
+class NullReceiver:
     """A receiver that ignores everything."""
 
     def on_frame(self, peer: str, data: bytes) -> None:
@@ -221,7 +221,7 @@ async def test_a_bomb_sent_by_an_authenticated_peer_does_not_go_off(
             admission=admission,
             listen=("127.0.0.1", 0),
             peers={victim: ("127.0.0.1", three.ports[victim])},
-            receiver=Deaf(),
+            receiver=NullReceiver(),
             clock=time.monotonic,
             rng=random.Random(0),
         )

@@ -64,7 +64,7 @@ def starved(**how: Any) -> Iterator[Starved]:
 def busy(group: Group, number: int) -> None:
     """Queue a payload at the leader, if there is one."""
     leader = group.leader
-    if leader is not None and len(group.toy(leader).queue) < 3:
+    if leader is not None and len(group.machine(leader).queue) < 3:
         group.propose(leader, *numbered(3, f"{number}-"))
 
 
@@ -103,7 +103,7 @@ def test_a_follower_that_is_always_late_is_there_when_it_is_needed(pause_s: floa
         leader = group.elect("a")
         group.isolate("c", noticed=True)
         group.propose("a", *numbered(100))
-        group.until(lambda: not group.toy("a").queue)
+        group.until(lambda: not group.machine("a").queue)
         group.heal()
         late = group.hold(carries(PeerMessage, target="c"))
 

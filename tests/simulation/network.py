@@ -20,7 +20,7 @@ SECOND = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Special:
+class MessageRule:
     """Different behaviour for one type of message: shares in 0..1, times in µs."""
 
     repeated: float = 0.0
@@ -29,7 +29,7 @@ class Special:
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class LinkQuality:
     """The behaviour of the network. Shares are fractions of all messages.
 
     Attributes:
@@ -50,11 +50,11 @@ class Weather:
     very_slow_us: int = 0
     lost: float = 0.0
     repeated: float = 0.0
-    special: Mapping[int, Special] = field(default_factory=dict)
+    special: Mapping[int, MessageRule] = field(default_factory=dict)
 
 
-TCP = Weather("tcp", stream=True, slow=0.01, slow_us=200 * MS)
-HARSH = Weather(
+TCP = LinkQuality("tcp", stream=True, slow=0.01, slow_us=200 * MS)
+HARSH = LinkQuality(
     "harsh",
     stream=False,
     delay_us=(200, 8 * MS),
@@ -126,7 +126,7 @@ class Network:
         self,
         receiver: Receiver,
         names: Iterable[str],
-        weather: Weather,
+        weather: LinkQuality,
         lots: Callable[[str], random.Random],
     ) -> None:
         """`lots` returns the random generator for a name."""
@@ -224,7 +224,7 @@ class Network:
         """Return whether a direction is blocked."""
         return self._links[source, target].cut
 
-    def calm(self, weather: Weather) -> None:
+    def calm(self, weather: LinkQuality) -> None:
         """Change the behaviour, and end all faults. Messages in transit are not affected."""
         self._is_calm = True
         self.weather = weather

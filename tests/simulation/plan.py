@@ -10,19 +10,19 @@ import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from tests.simulation.network import HARSH, MS, SECOND, TCP, Special, Weather
+from tests.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
 
 APPEND_ANSWER_TAG, VOTE_REQUEST_TAG, VOTE_ANSWER_TAG = 3, 5, 6
 
 SLOW_ANSWERS = replace(
     HARSH,
     name="slow-answers",
-    special={APPEND_ANSWER_TAG: Special(late=0.4, late_us=6 * SECOND)},
+    special={APPEND_ANSWER_TAG: MessageRule(late=0.4, late_us=6 * SECOND)},
 )
 REPEATED_VOTES = replace(
     HARSH,
     name="repeated-votes",
-    special={VOTE_ANSWER_TAG: Special(repeated=0.9)},
+    special={VOTE_ANSWER_TAG: MessageRule(repeated=0.9)},
 )
 
 LOSSY = replace(HARSH, name="lossy", lost=0.25, slow=0.3)
@@ -83,13 +83,13 @@ class Plan:
         stock: use the library without guards.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `tests.next_version` and back.
-        slow_ends: ending sessions release one object in each entry. The books of the workloads expect
+        slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
             ends in one step, so only the rules for all workloads are checked.
     """
 
     seed: int
     nodes: int
-    weather: Weather
+    weather: LinkQuality
     seconds: float
     faults: Mapping[str, int] = field(default_factory=lambda: dict(ALL_FAULTS))
     gap_us: tuple[int, int] = (300 * MS, 2 * SECOND)
@@ -130,7 +130,7 @@ class Plan:
 class Profile:
     """Settings from the command line; None: random. `versions` is the share of seeds with two versions."""
 
-    weather: Weather | None = None
+    weather: LinkQuality | None = None
     nodes: int | None = None
     faults: Mapping[str, int] | None = None
     kill_only: bool | None = None

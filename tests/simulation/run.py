@@ -268,8 +268,8 @@ def simulate(
 
 def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
-    books = [workloads.Book if plan.slow_ends else workload.book for workload in found]
-    world = World(plan, builder or GuardedBuilder(), trace, books)
+    checkers = [workloads.Checker if plan.slow_ends else workload.checker for workload in found]
+    world = World(plan, builder or GuardedBuilder(), trace, checkers)
     world.say("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()
     gc.disable()
@@ -290,8 +290,8 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     world.counts["entries with ending sessions"] = world.timeline.with_ending
     world.counts["frames"] = world.network.sent
     world.counts["steps"] = world.steps
-    for workload, book in zip(found, world.timeline.books, strict=True):
-        for what, number in book.counts.items():
+    for workload, checker in zip(found, world.timeline.checkers, strict=True):
+        for what, number in checker.counts.items():
             world.count(f"{workload.name}: {what}", number)
     result.counts = world.counts
     result.virtual_us = world.now_us

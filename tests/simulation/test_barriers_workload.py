@@ -1,4 +1,4 @@
-"""The book of barriers must detect planted bugs, and report the right rule."""
+"""The checker of barriers must detect planted bugs, and report the right rule."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from coterie.api.barriers import EnterBarrier, LeaveBarrier
 from coterie.api.sessions import CloseSession
 from coterie.machine.barriers import Barrier, Barriers
 from tests.simulation import test_timeline
-from tests.simulation.workloads.barriers import BarrierBook
+from tests.simulation.workloads.barriers import BarrierChecker
 
 PAIR = "sim-pair"
 
 
-def complaints() -> list[str]:
+def violations() -> list[str]:
     """Return the violations of two rounds, one of which ends with a session."""
-    bench = test_timeline.Bench(BarrierBook)
+    bench = test_timeline.Bench(BarrierChecker)
     a, b, c = bench.open(), bench.open(), bench.open()
 
     def leave(session: str) -> LeaveBarrier:
@@ -32,11 +32,11 @@ def complaints() -> list[str]:
     bench.do(CloseSession(b))
     bench.do(CloseSession(c))
     bench.do(leave(a))
-    return bench.complaints
+    return bench.violations
 
 
 def test_a_valid_history_is_accepted() -> None:
-    assert complaints() == []
+    assert violations() == []
 
 
 @pytest.mark.parametrize(
@@ -52,10 +52,10 @@ def test_a_valid_history_is_accepted() -> None:
 def test_a_planted_bug_is_detected(
     owner: type, name: str, planted: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By the book, or by an assertion of the state machine."""
+    """By the checker, or by an assertion of the state machine."""
     monkeypatch.setattr(owner, name, planted)
     try:
-        found = complaints()
+        found = violations()
     except (AssertionError, KeyError):
         return
     assert found

@@ -1,4 +1,4 @@
-"""The book of jobs must detect invalid outcomes, and report the right rule."""
+"""The checker of jobs must detect invalid outcomes, and report the right rule."""
 
 from __future__ import annotations
 
@@ -25,49 +25,49 @@ from coterie.api.jobs import (
 )
 from coterie.machine.entry import RequestId
 from coterie.machine.machine import Machine
-from tests.simulation.workloads.base import Entry, Fresh
-from tests.simulation.workloads.jobs import JobBook
+from tests.simulation.workloads.base import Entry, NewOutcome
+from tests.simulation.workloads.jobs import JobChecker
 
 REQUEST = RequestId("a", 1, 1)
 
 
 class Bench:
-    """A book and its violations."""
+    """A checker and its violations."""
 
     def __init__(self) -> None:
-        self.complaints: list[str] = []
-        self.book = JobBook(lambda law, _: self.complaints.append(law))
+        self.violations: list[str] = []
+        self.checker = JobChecker(lambda law, _: self.violations.append(law))
         self.index = 0
 
-    def hear(
+    def apply(
         self, command: Command, outcome: Outcome, now_ms: int = 0, gone: tuple[str, ...] = ()
     ) -> None:
-        """Process an entry with one outcome, and with the totals that the book expects."""
+        """Process an entry with one outcome, and with the totals that the checker expects."""
         self.index += 1
         entry = Entry(
             self.index,
             now_ms,
             now_ms * 1000,
-            [Fresh(REQUEST, command, outcome)],
+            [NewOutcome(REQUEST, command, outcome)],
             [],
             [],
             frozenset(gone),
             frozenset(gone),
             [],
             Machine(),
-            lambda law, _: self.complaints.append(law),
+            lambda law, _: self.violations.append(law),
             {},
         )
-        self.book.applied(entry)
-        # The state machine is empty, so its comparison with the book has its own test.
-        self.complaints = [law for law in self.complaints if law != "jobs"]
+        self.checker.applied(entry)
+        # The state machine is empty, so its comparison with the checker has its own test.
+        self.violations = [law for law in self.violations if law != "jobs"]
 
     def put(self, job: int = 1, delay_ms: int = 0, key: str | None = None) -> None:
-        self.hear(PutJob("t", b"", delay_ms=delay_ms, key=key), JobPut(job, "t", "ready"))
+        self.apply(PutJob("t", b"", delay_ms=delay_ms, key=key), JobPut(job, "t", "ready"))
 
     def reserve(self, token: int, now_ms: int = 0, session: str | None = None) -> None:
         one = Reservation(1, "t", b"", True, token, 1_000, 0, 1, None)
-        self.hear(ReserveJobs(("t",), session), Reserved((one,)), now_ms)
+        self.apply(ReserveJobs(("t",), session), Reserved((one,)), now_ms)
 
 
 @pytest.fixture
@@ -83,40 +83,40 @@ def test_a_valid_history_is_accepted(bench: Bench) -> None:
     bench.reserve(5)
     bench.reserve(6, 1_000, "s")
     one = Reservation(1, "t", b"", True, 7, 1_000, 0, 1, None)
-    bench.hear(ReserveJob(1), OneReserved(one), 1_100, ("s",))
-    bench.hear(DeleteJob(1, 7), JobDeleted(1, "t"), 1_200)
-    bench.hear(CancelJob(1), Cancelled(1, False, "gone", None), 1_300)
-    assert bench.complaints == []
+    bench.apply(ReserveJob(1), OneReserved(one), 1_100, ("s",))
+    bench.apply(DeleteJob(1, 7), JobDeleted(1, "t"), 1_200)
+    bench.apply(CancelJob(1), Cancelled(1, False, "gone", None), 1_300)
+    assert bench.violations == []
 
 
 def test_two_concurrent_workers_are_detected(bench: Bench) -> None:
     bench.reserve(5)
     bench.reserve(6, 999)
-    assert bench.complaints == ["one worker at a time"]
+    assert bench.violations == ["one worker at a time"]
 
 
 def test_an_early_job_is_detected() -> None:
     bench = Bench()
     bench.put(delay_ms=100)
     bench.reserve(5, 99)
-    assert bench.complaints == ["no job early"]
+    assert bench.violations == ["no job early"]
 
 
 def test_a_cancelled_job_that_is_reserved_is_detected(bench: Bench) -> None:
     """And a second cancel."""
-    bench.hear(CancelJob(1), Cancelled(1, True, "gone", None))
+    bench.apply(CancelJob(1), Cancelled(1, True, "gone", None))
     bench.reserve(5)
-    bench.hear(CancelJob(1), Cancelled(1, True, "gone", None))
-    assert bench.complaints == ["exactly one end of a job"] * 2
+    bench.apply(CancelJob(1), Cancelled(1, True, "gone", None))
+    assert bench.violations == ["exactly one end of a job"] * 2
 
 
 def test_a_cancelled_reservation_is_detected(bench: Bench) -> None:
     """And a refused cancel of a job without a reservation."""
-    bench.hear(CancelJob(1), Cancelled(1, False, "reserved", 10))
-    bench.hear(CancelJob(1), Cancelled(1, False, "gone", None))
+    bench.apply(CancelJob(1), Cancelled(1, False, "reserved", 10))
+    bench.apply(CancelJob(1), Cancelled(1, False, "gone", None))
     bench.reserve(5)
-    bench.hear(CancelJob(1), Cancelled(1, True, "gone", None))
-    assert bench.complaints == [
+    bench.apply(CancelJob(1), Cancelled(1, True, "gone", None))
+    assert bench.violations == [
         "no worker after a cancel",
         "exactly one end of a job",
         "no worker after a cancel",
@@ -126,30 +126,30 @@ def test_a_cancelled_reservation_is_detected(bench: Bench) -> None:
 def test_an_accepted_stale_token_is_detected(bench: Bench) -> None:
     """After its time, and of another reservation."""
     bench.reserve(5)
-    bench.hear(ReleaseJob(1, 5), JobMoved(1, "t", "ready"), 1_000)
+    bench.apply(ReleaseJob(1, 5), JobMoved(1, "t", "ready"), 1_000)
     bench.reserve(6, 1_000)
-    bench.hear(BuryJob(1, 5), JobMoved(1, "t", "buried"), 1_001)
-    assert bench.complaints == ["a late token is stale"] * 2
+    bench.apply(BuryJob(1, 5), JobMoved(1, "t", "buried"), 1_001)
+    assert bench.violations == ["a late token is stale"] * 2
 
 
 def test_two_jobs_with_the_same_key_are_detected() -> None:
     bench = Bench()
     bench.put(1, key="k")
     bench.put(2, key="k")
-    assert bench.complaints == ["one job per key"]
+    assert bench.violations == ["one job per key"]
 
 
 def test_a_lost_job_is_detected(bench: Bench) -> None:
-    bench.book.check(Machine())
-    assert bench.complaints == ["no job lost"]
+    bench.checker.check(Machine())
+    assert bench.violations == ["no job lost"]
 
 
 def test_a_lost_tube_is_detected() -> None:
     """It must exist until it is dropped, or its session ends."""
     bench = Bench()
-    bench.hear(KeepTubes("s", ("t", "u")), TubesKept("s"))
-    assert bench.complaints == ["a kept tube stays"] * 2
-    bench.hear(KeepTubes("s", (), ("t",)), TubesKept("s"))
-    assert bench.complaints == ["a kept tube stays"] * 3
-    bench.hear(CancelJob(1), Cancelled(1, False, "gone", None), 0, ("s",))
-    assert bench.complaints == ["a kept tube stays"] * 3
+    bench.apply(KeepTubes("s", ("t", "u")), TubesKept("s"))
+    assert bench.violations == ["a kept tube stays"] * 2
+    bench.apply(KeepTubes("s", (), ("t",)), TubesKept("s"))
+    assert bench.violations == ["a kept tube stays"] * 3
+    bench.apply(CancelJob(1), Cancelled(1, False, "gone", None), 0, ("s",))
+    assert bench.violations == ["a kept tube stays"] * 3

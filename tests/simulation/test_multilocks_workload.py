@@ -1,4 +1,4 @@
-"""The books of several locks and of batches must detect planted bugs within a few seeds."""
+"""The checkers of several locks and of batches must detect planted bugs within a few seeds."""
 
 from __future__ import annotations
 

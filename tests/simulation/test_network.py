@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from tests.simulation.network import HARSH, MS, SECOND, TCP, Network, Special, Weather
+from tests.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule, Network
 
 SILENT = replace(TCP, slow=0.0)
 
@@ -15,7 +15,7 @@ SILENT = replace(TCP, slow=0.0)
 class Bench:
     """A receiver with its own heap of events, which records all messages."""
 
-    def __init__(self, weather: Weather, seed: int = 1) -> None:
+    def __init__(self, weather: LinkQuality, seed: int = 1) -> None:
         self.now_us = 0
         self.listening = {"a", "b", "c"}
         self.arrived: list[tuple[str, str, bytes]] = []
@@ -158,7 +158,7 @@ def test_datagrams_arrive_after_a_restart_and_streams_do_not() -> None:
 
 
 def test_types_of_messages_can_have_different_behaviour() -> None:
-    weather = replace(SILENT, stream=False, special={6: Special(repeated=1.0)})
+    weather = replace(SILENT, stream=False, special={6: MessageRule(repeated=1.0)})
     bench = Bench(weather)
     bench.network.send("a", "b", frame(1, tag=1), bench.now_us)
     bench.network.send("a", "b", frame(2, tag=6), bench.now_us)

@@ -64,7 +64,7 @@ def test_seeds_have_random_workloads() -> None:
 def test_workloads_are_complete() -> None:
     """Each module has a turn or a life, and a name of its own."""
     with pytest.raises(ValueError, match="clients of idle have nothing to do"):
-        workloads.Workload("idle", book=workloads.Book)
+        workloads.Workload("idle", checker=workloads.Checker)
     assert [found.name for found in workloads.find(workloads.MIXED)] == workloads.names()
     assert [found.name for found in workloads.find("locks")] == ["locks"]
 

@@ -1,4 +1,4 @@
-"""The book of semaphores must detect planted bugs, and report the right rule."""
+"""The checker of semaphores must detect planted bugs, and report the right rule."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from coterie.api.sessions import CloseSession
 from coterie.machine.core import Core
 from coterie.machine.semaphores import Semaphore, Semaphores
 from tests.simulation import test_timeline
-from tests.simulation.workloads.semaphores import SEMAPHORES, SemaphoreBook
+from tests.simulation.workloads.semaphores import SEMAPHORES, SemaphoreChecker
 
 DOCK, PIER = SEMAPHORES
 
 
 class Bench(test_timeline.Bench):
-    """A timeline with the book of semaphores."""
+    """A timeline with the checker of semaphores."""
 
     def __init__(self) -> None:
-        super().__init__(SemaphoreBook)
+        super().__init__(SemaphoreChecker)
 
     def acquire(self, session: str, units: int = 1, wait_ms: int = 0) -> Any:
         """Acquire units of the semaphore "dock", and return the outcome."""
@@ -52,14 +52,14 @@ def story(bench: Bench) -> None:
 def test_a_valid_history_is_accepted() -> None:
     bench = Bench()
     story(bench)
-    assert bench.complaints == []
+    assert bench.violations == []
 
 
 def test_too_many_units_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Semaphore, "fits", lambda self, units: self.held + units <= self.limit + 1)
     bench = Bench()
     story(bench)
-    assert "capacity" in bench.complaints
+    assert "capacity" in bench.violations
 
 
 def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,14 +67,14 @@ def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Semaphore, "rank", lambda *_: 0)
     bench = Bench()
     story(bench)
-    assert "no barging" in bench.complaints
+    assert "no barging" in bench.violations
 
 
 def test_units_that_outlive_their_session_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Semaphores, "free", lambda *_: None)
     bench = Bench()
     story(bench)
-    assert "no orphaned grants" in bench.complaints
+    assert "no orphaned grants" in bench.violations
 
 
 def test_a_grant_without_an_outcome_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,7 +89,7 @@ def test_a_grant_without_an_outcome_is_detected(monkeypatch: pytest.MonkeyPatch)
     first = bench.acquire(bench.open())
     bench.acquire(bench.open(), wait_ms=60_000)
     bench.do(ReleaseSemaphore(first.session, DOCK, first.token))
-    assert "grants are told" in bench.complaints
+    assert "grants are told" in bench.violations
 
 
 def test_a_lost_limit_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,4 +97,4 @@ def test_a_lost_limit_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     bench.do(SetSemaphore(DOCK, 3))
     monkeypatch.setattr(bench.timeline.machine.semaphores._by_name[DOCK], "limit", 2)
     bench.commit()
-    assert bench.complaints == ["semaphores"]
+    assert bench.violations == ["semaphores"]

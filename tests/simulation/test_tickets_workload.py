@@ -1,4 +1,4 @@
-"""The book of tickets must detect planted bugs, and report the right invariant."""
+"""The checker of tickets must detect planted bugs, and report the right invariant."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from coterie.machine.tickets import tickets
 from coterie.machine.tickets.resources import Resource
 from coterie.machine.tickets.tickets import Tickets
 from tests.simulation import test_timeline
-from tests.simulation.workloads.tickets import RESOURCES, TicketBook
+from tests.simulation.workloads.tickets import RESOURCES, TicketChecker
 
 LAB, SEATS = RESOURCES
 
 
 class Bench(test_timeline.Bench):
-    """Runs a timeline, and checks it with the book of tickets."""
+    """Runs a timeline, and checks it with the checker of tickets."""
 
     def __init__(self) -> None:
-        super().__init__(TicketBook)
+        super().__init__(TicketChecker)
 
     def claim(self, session: str, **more: Any) -> Any:
         """Claim a ticket of the resource "lab", and return the outcome."""
@@ -56,7 +56,7 @@ def story(bench: Bench) -> None:
 def test_a_valid_history_is_accepted() -> None:
     bench = Bench()
     story(bench)
-    assert bench.complaints == []
+    assert bench.violations == []
 
 
 def test_a_second_claimant_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,14 +71,14 @@ def test_a_second_claimant_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     bench.do(IssueTicket(provider, LAB, "a"))
     bench.claim(a)
     bench.claim(b)
-    assert "one claimant" in bench.complaints
+    assert "one claimant" in bench.violations
 
 
 def test_a_waiter_beside_a_free_ticket_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tickets, "settle", lambda *_: None)
     bench = Bench()
     story(bench)
-    assert "no stuck waiter" in bench.complaints
+    assert "no stuck waiter" in bench.violations
 
 
 def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,14 +86,14 @@ def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Resource, "first_for", lambda self, _: (self.queue or [None])[-1])
     bench = Bench()
     story(bench)
-    assert "no barging" in bench.complaints
+    assert "no barging" in bench.violations
 
 
 def test_tickets_that_outlive_their_issuer_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tickets, "free", lambda *_: None)
     bench = Bench()
     story(bench)
-    assert "no orphaned grants" in bench.complaints
+    assert "no orphaned grants" in bench.violations
 
 
 def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -105,7 +105,7 @@ def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tickets, "_claimed", wrong)
     bench = Bench()
     story(bench)
-    assert "tickets" in bench.complaints
+    assert "tickets" in bench.violations
 
 
 def test_a_session_may_return_for_another_ticket_in_the_entry_in_which_it_left() -> None:
@@ -118,4 +118,4 @@ def test_a_session_may_return_for_another_ticket_in_the_entry_in_which_it_left()
     bench.commit(bench.ask(Abandon(left.seq)), bench.ask(again))
     bench.do(IssueTicket(provider, LAB, "c"))
     assert bench.timeline.machine.tickets.view(LAB, 0).tickets[0].claimant == first
-    assert bench.complaints == []
+    assert bench.violations == []

@@ -23,21 +23,21 @@ from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.simulation.timeline import Timeline
-from tests.simulation.workloads.base import Book
-from tests.simulation.workloads.locks import LockBook
+from tests.simulation.workloads.base import Checker
+from tests.simulation.workloads.locks import LockChecker
 
 
 class Bench:
     """A timeline with a state machine that can return wrong outcomes."""
 
-    def __init__(self, book: type[Book] = LockBook) -> None:
+    def __init__(self, checker: type[Checker] = LockChecker) -> None:
         self.now_us = 0
-        self.complaints: list[str] = []
+        self.violations: list[str] = []
 
         def complain(law: str, _: str) -> None:
-            self.complaints.append(law)
+            self.violations.append(law)
 
-        self.timeline = Timeline(lambda: self.now_us, complain, [book(complain)])
+        self.timeline = Timeline(lambda: self.now_us, complain, [checker(complain)])
         self.index = 1
         self.seq = 0
         self.now_ms = 0
@@ -97,10 +97,10 @@ class Bench:
             ]
             return [RequestOutcome(request, answer(request)) for request in ids]
 
-        self.timeline.machine = Puppet(machine, apply)  # type: ignore[assignment]
+        self.timeline.machine = StubMachine(machine, apply)  # type: ignore[assignment]
 
 
-class Puppet:
+class StubMachine:
     """A state machine with another `apply`."""
 
     def __init__(self, machine: Machine, apply: Callable[..., list[RequestOutcome]]) -> None:
@@ -133,7 +133,7 @@ def test_a_valid_history_is_accepted(bench: Bench) -> None:
     bench.do(ReleaseLock(two, "orders", granted.token))
     bench.do(CloseSession(two))
     bench.timeline.read_served("a", bench.index - 2, bench.index)
-    assert bench.complaints == []
+    assert bench.violations == []
     assert bench.timeline.expired == 1
 
 
@@ -149,7 +149,7 @@ def test_many_commands_in_one_entry(bench: Bench) -> None:
         bench.ask(AcquireLock(two, "orders"), key="k"),
         bench.ask(CloseSession(two)),
     )
-    assert bench.complaints == []
+    assert bench.violations == []
 
 
 def test_an_entry_without_commands(bench: Bench) -> None:
@@ -164,21 +164,21 @@ def test_an_entry_without_commands(bench: Bench) -> None:
 def test_an_outcome_without_an_entry_is_detected(bench: Bench) -> None:
     request, _ = bench.ask(OpenSession("n", 1_000))
     bench.timeline.acknowledge(request, SessionOpened("2-n", 1_000, 2), 2)
-    assert bench.complaints == ["acknowledged means committed"]
+    assert bench.violations == ["acknowledged means committed"]
 
 
 def test_a_wrong_outcome_is_detected(bench: Bench) -> None:
     session = bench.open()
     request = bench.do(AcquireLock(session, "orders"))
     bench.timeline.acknowledge(request, LockGranted("orders", session, 99, False), bench.index)
-    assert bench.complaints == ["acknowledged means committed"]
+    assert bench.violations == ["acknowledged means committed"]
 
 
 def test_a_log_position_before_the_entry_is_detected(bench: Bench) -> None:
     session = bench.open()
     request = bench.do(KeepAlive(session))
     bench.timeline.acknowledge(request, bench.outcome(request), bench.index - 1)
-    assert bench.complaints == ["acknowledged means committed"]
+    assert bench.violations == ["acknowledged means committed"]
 
 
 def test_a_refused_request_must_not_be_executed(bench: Bench) -> None:
@@ -187,7 +187,7 @@ def test_a_refused_request_must_not_be_executed(bench: Bench) -> None:
     late = bench.ask(OpenSession("m", 1_000))
     bench.timeline.refused(late[0], errors.NoLeader("none"))
     bench.commit(late)
-    assert bench.complaints == ["a refusal has no effect"] * 2
+    assert bench.violations == ["a refusal has no effect"] * 2
 
 
 def test_a_stale_read_is_detected(bench: Bench) -> None:
@@ -195,7 +195,7 @@ def test_a_stale_read_is_detected(bench: Bench) -> None:
     request = bench.do(OpenSession("n", 1_000))
     bench.timeline.acknowledge(request, bench.outcome(request), bench.index)
     bench.timeline.read_served("b", bench.timeline.acknowledged, bench.index - 1)
-    assert bench.complaints == ["no stale reads"]
+    assert bench.violations == ["no stale reads"]
 
 
 def test_a_repeat_with_another_outcome_is_detected(bench: Bench) -> None:
@@ -204,7 +204,7 @@ def test_a_repeat_with_another_outcome_is_detected(bench: Bench) -> None:
     bench.commit(asked)
     bench.lie(lambda request: LockGranted("orders", session, 77, False))
     bench.commit(asked)
-    assert "exactly once" in bench.complaints
+    assert "exactly once" in bench.violations
 
 
 def test_a_key_with_another_outcome_is_detected(bench: Bench) -> None:
@@ -212,7 +212,7 @@ def test_a_key_with_another_outcome_is_detected(bench: Bench) -> None:
     bench.do(OpenSession("n", 1_000), key="k")
     bench.lie(lambda request: SessionOpened("9-n", 1_000, 9))
     bench.do(OpenSession("n", 1_000), key="k")
-    assert "exactly once" in bench.complaints
+    assert "exactly once" in bench.violations
 
 
 def test_two_holders_are_detected(bench: Bench) -> None:
@@ -220,7 +220,7 @@ def test_two_holders_are_detected(bench: Bench) -> None:
     bench.do(AcquireLock(one, "orders"))
     bench.lie(lambda request: LockGranted("orders", two, 50, False))
     bench.do(AcquireLock(two, "orders"))
-    assert "mutual exclusion" in bench.complaints
+    assert "mutual exclusion" in bench.violations
 
 
 def test_a_token_that_does_not_increase_is_detected(bench: Bench) -> None:
@@ -228,7 +228,7 @@ def test_a_token_that_does_not_increase_is_detected(bench: Bench) -> None:
     bench.do(AcquireLock(one, "orders"))
     bench.lie(lambda request: LockGranted("mail", two, 2, False))
     bench.do(AcquireLock(two, "mail"))
-    assert "tokens rise" in bench.complaints
+    assert "tokens rise" in bench.violations
 
 
 def test_a_repeated_token_is_detected(bench: Bench) -> None:
@@ -237,14 +237,14 @@ def test_a_repeated_token_is_detected(bench: Bench) -> None:
     owners = iter((one, two))
     bench.lie(lambda request: LockGranted("orders", next(owners), 60, True))
     bench.commit(bench.ask(AcquireLock(one, "orders")), bench.ask(AcquireLock(two, "orders")))
-    assert "tokens rise" in bench.complaints
+    assert "tokens rise" in bench.violations
 
 
 def test_a_release_without_a_grant_is_detected(bench: Bench) -> None:
     session = bench.open()
     bench.lie(lambda request: LockReleased("orders"))
     bench.do(ReleaseLock(session, "orders", 5))
-    assert "locks" in bench.complaints
+    assert "locks" in bench.violations
 
 
 def test_a_lost_holder_is_detected(bench: Bench) -> None:
@@ -255,7 +255,7 @@ def test_a_lost_holder_is_detected(bench: Bench) -> None:
     thing = ("lock", "orders", "")
     machine.locks.free(machine.sessions.get(session), thing, token)
     bench.do(KeepAlive(session))
-    assert bench.complaints == ["locks"]
+    assert bench.violations == ["locks"]
 
 
 def test_a_session_after_its_deadline_is_detected(bench: Bench) -> None:
@@ -263,7 +263,7 @@ def test_a_session_after_its_deadline_is_detected(bench: Bench) -> None:
     bench.lie(lambda request: SessionRenewed("x", 1))
     bench.now_us = 5_000_000
     bench.commit(at_ms=1_001)
-    assert bench.complaints == ["sessions"]
+    assert bench.violations == ["sessions"]
 
 
 def test_a_session_renewed_after_its_end_is_detected(bench: Bench) -> None:
@@ -272,7 +272,7 @@ def test_a_session_renewed_after_its_end_is_detected(bench: Bench) -> None:
     bench.lie(lambda request: SessionRenewed(session, 1_000))
     bench.now_us = 5_000_000
     bench.do(KeepAlive(session), at_ms=1_000)
-    assert "sessions" in bench.complaints
+    assert "sessions" in bench.violations
 
 
 def test_a_session_closed_twice_is_detected(bench: Bench) -> None:
@@ -280,14 +280,14 @@ def test_a_session_closed_twice_is_detected(bench: Bench) -> None:
     bench.do(CloseSession(session))
     bench.lie(lambda request: SessionClosed(session))
     bench.do(CloseSession(session))
-    assert "sessions" in bench.complaints
+    assert "sessions" in bench.violations
 
 
 def test_cluster_time_that_is_too_fast_is_detected(bench: Bench) -> None:
     """Sessions would expire early."""
     bench.open(1_000)
     bench.commit(at_ms=1_001, at_us=500_000)
-    assert bench.complaints == ["cluster time is not ahead", "no session ends early"]
+    assert bench.violations == ["cluster time is not ahead", "no session ends early"]
 
 
 def test_time_with_a_paused_leader_does_not_count_for_deadlines(bench: Bench) -> None:
@@ -295,14 +295,14 @@ def test_time_with_a_paused_leader_does_not_count_for_deadlines(bench: Bench) ->
     bench.open(9_000)
     bench.timeline.stopped_us = 2_000_000
     bench.commit(at_ms=3_000)
-    assert bench.complaints == ["cluster time is not ahead"]
+    assert bench.violations == ["cluster time is not ahead"]
 
 
 def test_a_client_that_relies_on_an_ended_session_is_detected(bench: Bench) -> None:
     bench.timeline.trust(bench.open(1_000), lambda: True)
     bench.timeline.trust(bench.open(1_000), lambda: False)
     bench.commit(at_ms=1_500)
-    assert bench.complaints == ["a lease ends before its session"]
+    assert bench.violations == ["a lease ends before its session"]
 
 
 def test_a_waiter_without_an_outcome_is_detected(bench: Bench) -> None:
@@ -313,13 +313,13 @@ def test_a_waiter_without_an_outcome_is_detected(bench: Bench) -> None:
     memory = bench.timeline.machine.requests.origins["a"].by_seq
     parked = memory.pop(waiting.seq)
     bench.do(KeepAlive(one))
-    assert bench.complaints == ["no waiter is lost"]
-    bench.complaints.clear()
+    assert bench.violations == ["no waiter is lost"]
+    bench.violations.clear()
     memory[waiting.seq] = parked
     bench.timeline.given_up(waiting)
     memory.pop(waiting.seq)
     bench.do(KeepAlive(one))
-    assert bench.complaints == []
+    assert bench.violations == []
 
 
 def test_a_refusal_is_a_valid_outcome(bench: Bench) -> None:
@@ -329,4 +329,4 @@ def test_a_refusal_is_a_valid_outcome(bench: Bench) -> None:
     outcome = bench.outcome(request)
     assert isinstance(outcome, LockHeld)
     bench.timeline.acknowledge(request, outcome, bench.index)
-    assert bench.complaints == []
+    assert bench.violations == []

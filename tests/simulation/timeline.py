@@ -2,7 +2,7 @@
 
 The timeline receives all committed entries in order. It has a state machine that never crashes or
 loads a snapshot, and an independent, simple model of sessions. Every reply to a client must agree
-with both. It also passes the entries to the books of the workloads.
+with both. It also passes the entries to the checkers of the workloads.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from coterie.machine.parked import Parked as StandingRequest
 from coterie.wire import batch as wire_batch
 from coterie.wire import commands
 from tests.simulation.invariants import Violation
-from tests.simulation.workloads.base import Book, Complain, Entry, Fresh, Parked
+from tests.simulation.workloads.base import Checker, Complain, Entry, NewOutcome, Parked
 
 _REGULAR = b"\x00"
 
@@ -59,7 +59,7 @@ class Timeline:
     Args:
         now_us: returns true time.
         complain: called with the name of a violated rule, and details.
-        books: of the workloads.
+        checkers: of the workloads.
         drift: clocks run at 1 ± this.
         served: returns the true time with a leader in µs, and the number of leaders.
     """
@@ -68,7 +68,7 @@ class Timeline:
         self,
         now_us: Callable[[], int],
         complain: Complain,
-        books: Sequence[Book] = (),
+        checkers: Sequence[Checker] = (),
         *,
         drift: float = 0.1,
         served: Callable[[], tuple[int, int]] = lambda: (0, 0),
@@ -77,7 +77,7 @@ class Timeline:
         self._complain = complain
         self._drift = drift
         self._served = served
-        self.books = books
+        self.checkers = checkers
         self.machine = Machine()
         self._digests: list[object] = [None, self.machine.digest]
         self._asked: dict[RequestId, int] = {}
@@ -172,8 +172,8 @@ class Timeline:
         if isinstance(outcome, SessionClosed) and outcome.session in self._ending:
             self._complain("no orphaned grants", f"{request} received {outcome} too early")
         self.acknowledged = max(self.acknowledged, index)
-        for book in self.books:
-            book.acknowledged(request, outcome)
+        for checker in self.checkers:
+            checker.acknowledged(request, outcome)
 
     def refused(self, request: RequestId, error: CoterieError) -> None:
         """Note a refusal by a node: the request must never be executed."""
@@ -221,9 +221,9 @@ class Timeline:
 
     def finish(self) -> None:
         """Run the final comparisons, when all nodes agree."""
-        for book in self.books:
-            book.check(self.machine)
-            book.finish(self.machine)
+        for checker in self.checkers:
+            checker.check(self.machine)
+            checker.finish(self.machine)
 
     # ---- checks ---------------------------------------------------------------------------------
 
@@ -273,8 +273,8 @@ class Timeline:
             complain=self._complain,
             tokens=tokens,
         )
-        for book in self.books:
-            book.applied(entry)
+        for checker in self.checkers:
+            checker.applied(entry)
         self._arrivals = self.machine.core.arrivals
         self._check_tokens(index, tokens)
         self._check_waiters(index)
@@ -283,19 +283,19 @@ class Timeline:
         self._entries += 1
         if self._entries % CHECK_EVERY == 0:
             self._check_holdings(index)
-            for book in self.books:
-                book.check(self.machine)
+            for checker in self.checkers:
+                checker.check(self.machine)
 
     def _sort(
         self, index: int, answers: list[RequestOutcome]
-    ) -> tuple[list[Fresh], list[Parked], list[RequestId], list[tuple[RequestId, str]]]:
+    ) -> tuple[list[NewOutcome], list[Parked], list[RequestId], list[tuple[RequestId, str]]]:
         """Return new outcomes without repeats, and started and abandoned waits.
 
         Also return new requests for tasks with their sessions. Such a request renews the session
         when it arrives, even if it has to wait.
         """
         working: list[tuple[RequestId, str]] = []
-        fresh: list[Fresh] = []
+        fresh: list[NewOutcome] = []
         queued: list[Parked] = []
         left: list[RequestId] = []
         for answer in answers:
@@ -338,7 +338,7 @@ class Timeline:
             if first is not None and first.changed_nothing and is_new:
                 first = None
             if first is None:
-                fresh.append(Fresh(request, self._commands.get(request), outcome))
+                fresh.append(NewOutcome(request, self._commands.get(request), outcome))
                 if isinstance(outcome, Worked) and request not in self._waited:
                     working.append((request, outcome.session))
                 if key is not None:

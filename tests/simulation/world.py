@@ -31,7 +31,7 @@ from tests.simulation.network import MS, SECOND, Network
 from tests.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
-from tests.simulation.workloads.base import Book, Complain
+from tests.simulation.workloads.base import Checker, Complain
 
 SPIN_ROUNDS_MAX = 2_000
 SPIN_LOOKS_MAX = 10_000
@@ -734,7 +734,7 @@ class World:
         plan: Plan,
         builder: Builder,
         trace: Trace,
-        books: Sequence[Callable[[Complain], Book]] = (),
+        checkers: Sequence[Callable[[Complain], Checker]] = (),
     ) -> None:
         self.plan = plan
         self.builder = builder
@@ -754,7 +754,7 @@ class World:
         self.timeline = Timeline(
             lambda: self.now_us,
             self.complain,
-            [make(self.complain) for make in books],
+            [make(self.complain) for make in checkers],
             drift=plan.drift,
             served=lambda: (self.service.us, self.service.changes),
         )

@@ -1,6 +1,6 @@
 """Workloads: the operations of simulated clients, and the checks of their outcomes.
 
-A workload has a *turn* or a *life*, which clients run during faults, and a *book*. The book receives
+A workload has a *turn* or a *life*, which clients run during faults, and a *checker*. The checker receives
 all committed entries in order, with a state machine that never crashes, and reports violated rules.
 These rules are checked for all workloads already (timeline.py, run.py): replies agree with the log,
 repeats take effect once, waiters get an outcome, sessions end in time, tokens increase, and all nodes
@@ -9,7 +9,7 @@ have the same state.
 To add a workload, create a module such as `workloads/boxes.py`. `--workload boxes` and random seeds find
 it by its name:
 
-    class BoxBook(Book):
+    class BoxChecker(Checker):
         def __init__(self, complain: Complain) -> None:
             super().__init__(complain)
             self._held: dict[str, tuple[str, int]] = {}  # name → session and token
@@ -27,14 +27,14 @@ it by its name:
                     self.count("taken")
 
         def check(self, machine: Machine) -> None:
-            ...  # compare the state machine with the book
+            ...  # compare the state machine with the checker
 
     def turn(client: Client, session: Session) -> Part:
         taken = yield from client.call(TakeBox(session.id, client.rng.choice(("b1", "b2"))))
         session.note(taken)  # checks whether the session has ended
         yield Pause(20 * MS)
 
-    WORKLOAD = Workload("boxes", book=BoxBook, turn=turn)
+    WORKLOAD = Workload("boxes", checker=BoxChecker, turn=turn)
 
 Each workload needs its own names of objects, because they share a state machine in `mixed` runs.
 """
@@ -46,9 +46,9 @@ import pkgutil
 import random
 from collections.abc import Sequence
 
-from tests.simulation.workloads.base import Book, Workload
+from tests.simulation.workloads.base import Checker, Workload
 
-__all__ = ["DEFAULT", "MIXED", "Book", "Workload", "draw", "find", "names"]
+__all__ = ["DEFAULT", "MIXED", "Checker", "Workload", "draw", "find", "names"]
 
 DEFAULT = "locks"
 MIXED = "mixed"

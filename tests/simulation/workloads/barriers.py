@@ -1,6 +1,6 @@
 """Barriers: small rounds, and clients that die inside, leave without waiting, or come late.
 
-The book follows the events, and knows the members of each barrier.
+The checker follows the events, and knows the members of each barrier.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from coterie.api.barriers import BarrierEntered, BarrierLeft, EnterBarrier, Leav
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 # Each has one size: sessions must agree on it.
 BARRIERS = {"sim-pair": 2, "sim-trio": 3}
 
 
-class BarrierBook(Book):
+class BarrierChecker(Checker):
     """Check that rounds begin complete and empty, and that ended sessions are not inside."""
 
     def __init__(self, complain: Complain) -> None:
@@ -57,7 +57,7 @@ class BarrierBook(Book):
         self.check(entry.machine)
 
     def check(self, machine: Machine) -> None:
-        """Compare the state machine with the book, and check that no session waits unnecessarily."""
+        """Compare the state machine with the checker, and check that no session waits unnecessarily."""
         for name, inside in self._inside.items():
             view = machine.barriers.view(name, machine.now_ms)
             members = [] if view is None else view.members
@@ -89,4 +89,4 @@ def turn(client: Client, session: Session) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("barriers", book=BarrierBook, turn=turn)
+WORKLOAD = Workload("barriers", checker=BarrierChecker, turn=turn)

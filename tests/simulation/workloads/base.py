@@ -1,6 +1,6 @@
-"""The base classes of workloads: clients, and books that check the committed log.
+"""The base classes of workloads: clients, and checkers that check the committed log.
 
-A book receives only the committed log, so unit tests can pass it an invalid history.
+A checker receives only the committed log, so unit tests can pass it an invalid history.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Complain = Callable[[str, str], None]
 """Called with the name of a violated rule, and details."""
 
 
-class Fresh(NamedTuple):
+class NewOutcome(NamedTuple):
     """A new outcome in an entry, and its command.
 
     `command` is None if it could not be decoded.
@@ -62,7 +62,7 @@ class Entry:
     index: int
     now_ms: int
     now_us: int
-    fresh: list[Fresh]
+    fresh: list[NewOutcome]
     queued: list[Parked]
     left: list[RequestId]
     gone: frozenset[str]
@@ -73,13 +73,13 @@ class Entry:
     tokens: dict[int, object]
 
     def gave(self, token: int, what: object) -> None:
-        """Note a new token. Their order is checked after all books have processed the entry."""
+        """Note a new token. Their order is checked after all checkers have processed the entry."""
         known = self.tokens.setdefault(token, what)
         if known != what:
             self.complain("tokens rise", f"{what} and {known} have the same token at {self.index}")
 
 
-class Book:
+class Checker:
     """An independent model of a primitive, which checks the state machine. Each run has its own.
 
     Attributes:
@@ -135,11 +135,13 @@ class Waiters:
     """The queue entries of a primitive, and the sessions that can return to their positions.
 
     Args:
-        waiter_of: returns a new entry for a command; None for commands of other books.
+        waiter_of: returns a new entry for a command; None for commands of other checkers.
     """
 
-    def __init__(self, book: Book, waiter_of: Callable[[Command | None], Waiter | None]) -> None:
-        self._book = book
+    def __init__(
+        self, checker: Checker, waiter_of: Callable[[Command | None], Waiter | None]
+    ) -> None:
+        self._checker = checker
         self._waiter_of = waiter_of
         self._waiting: dict[object, Waiter] = {}
         self._by_request: dict[RequestId, Waiter] = {}
@@ -156,7 +158,7 @@ class Waiters:
         # Add new entries first: a repeat may share a wait whose first request ends in this entry.
         for request, command in entry.queued:
             if (new := self._arrive(command, entry)) is not None:
-                self._book.count("waited")
+                self._checker.count("waited")
                 self._orders += 1
                 known = self._waiting.setdefault((new.session, new.names, new.variant), new)
                 known.is_vague |= known is not new
@@ -170,7 +172,7 @@ class Waiters:
                 self._left(waiter, entry)
         return [waiter for waiter in before if waiter.requests]
 
-    def served(self, fresh: Fresh, entry: Entry) -> Waiter:
+    def served(self, fresh: NewOutcome, entry: Entry) -> Waiter:
         """Return the queue entry of a request that was granted; without a wait, it is the last one."""
         waiter = self._by_request.get(fresh.request) or self._arrive(fresh.command, entry)
         assert waiter is not None
@@ -197,7 +199,7 @@ class Workload:
 
     Attributes:
         name: of the module.
-        book: creates the book of a run.
+        checker: creates the checker of a run.
         turn: runs an operation with a session, and its further steps. The client itself pauses
             between operations.
         live: runs a client without a session, or with several ones. It must return soon after
@@ -206,7 +208,7 @@ class Workload:
     """
 
     name: str
-    book: Callable[[Complain], Book]
+    checker: Callable[[Complain], Checker]
     turn: Callable[[Client, Session], Part] | None = None
     live: Callable[[Client], Story] | None = None
 

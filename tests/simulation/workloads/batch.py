@@ -12,13 +12,13 @@ from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased, 
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 PAIRS = (("sim-left-1", "sim-right-1"), ("sim-left-2", "sim-right-2"))
 OTHERS = ("sim-lone-1", "sim-lone-2")
 
 
-class BatchBook(Book):
+class BatchChecker(Checker):
     """Check that batches are atomic, and that the locks have the holders that the outcomes report."""
 
     def __init__(self, complain: Complain) -> None:
@@ -72,7 +72,7 @@ class BatchBook(Book):
                 self.complain("batches", f"{where}, but the lock has no holder")
 
     def check(self, machine: Machine) -> None:
-        """Compare the state machine with the book, and check the pairs."""
+        """Compare the state machine with the checker, and check the pairs."""
         for name in (*OTHERS, *(name for pair in PAIRS for name in pair)):
             view = machine.locks.view(name, machine.now_ms)
             found = [(one.session, one.token) for one in view.holders]
@@ -117,4 +117,4 @@ def turn(client: Client, session: Session) -> Part:
             session.note(single)
 
 
-WORKLOAD = Workload("batch", book=BatchBook, turn=turn)
+WORKLOAD = Workload("batch", checker=BatchChecker, turn=turn)

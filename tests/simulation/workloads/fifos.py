@@ -1,6 +1,6 @@
 """FIFO queues in the simulator: clients forget tickets, disconnect, share a ticket, or die during a turn.
 
-The book keeps its own lists, from the events alone, and compares them with the machine.
+The checker keeps its own lists, from the events alone, and compares them with the machine.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from coterie.machine.machine import Machine
 from tests.machine.drive import listed
 from tests.simulation.clients import Client, Part, Pause, Story, Task
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 ACCEPT_MS, DONE_MS, UNUSED_MS = 400, 900, 1_500
 FIFOS = {
@@ -48,7 +48,7 @@ class Turn:
     token: int = 0
 
 
-class FifoBook(Book):
+class FifoChecker(Checker):
     """Invariant K5: turns in the order of the tickets, one at a time, and each ends for a reason."""
 
     def __init__(self, complain: Complain) -> None:
@@ -212,4 +212,4 @@ def _wait(client: Client, name: str, ticket: str) -> Part:
     return None
 
 
-WORKLOAD = Workload("fifos", book=FifoBook, live=live)
+WORKLOAD = Workload("fifos", checker=FifoChecker, live=live)

@@ -1,6 +1,6 @@
 """Jobs: producers, and workers that are too slow, forget jobs, or cancel them.
 
-The book tracks jobs and reservations by the outcomes, and compares them with the state machine.
+The checker tracks jobs and reservations by the outcomes, and compares them with the state machine.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from coterie.machine.machine import Machine
 from tests.machine.drive import listed
 from tests.simulation.clients import Client, Part, Pause, Session, Story
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 TUBES = ("letters", "pictures")
 DEAD = "undeliverable"
@@ -54,7 +54,7 @@ DEAD = "undeliverable"
 
 @dataclass(slots=True)
 class Held:
-    """A reservation in the book."""
+    """A reservation in the checker."""
 
     token: int
     session: str | None
@@ -63,7 +63,7 @@ class Held:
 
 @dataclass(slots=True)
 class Live:
-    """A job in the book.
+    """A job in the checker.
 
     Attributes:
         due_ms: cluster time before which it cannot be reserved from its tube.
@@ -79,7 +79,7 @@ class Live:
     lost: Held | None = None  # In this entry, by the end of its session.
 
 
-class JobBook(Book):
+class JobChecker(Checker):
     """Check that jobs are not lost, early or reserved twice, and that a cancel has one outcome."""
 
     def __init__(self, complain: Complain) -> None:
@@ -426,4 +426,4 @@ def _finish(client: Client, one: Reservation) -> Part:
         yield from client.call(DeleteJob(job, token))
 
 
-WORKLOAD = Workload("jobs", book=JobBook, turn=turn, live=live)
+WORKLOAD = Workload("jobs", checker=JobChecker, turn=turn, live=live)

@@ -1,6 +1,6 @@
 """Locks: exclusive and shared holders, queues with priorities, and clients that forget locks.
 
-The book tracks grants by the outcomes, and compares them with the state machine.
+The checker tracks grants by the outcomes, and compares them with the state machine.
 """
 
 from __future__ import annotations
@@ -11,20 +11,20 @@ from coterie.api.locks import AcquireLock, LockGranted, LockReleased, ReleaseLoc
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 LOCKS = ("orders", "mail", "cron")
 
 
 @dataclass(slots=True)
 class Grant:
-    """The holder of a lock in the book."""
+    """The holder of a lock in the checker."""
 
     session: str
     shared: bool
 
 
-class LockBook(Book):
+class LockChecker(Checker):
     """Check mutual exclusion, and that each loss of a lock has a reason."""
 
     def __init__(self, complain: Complain) -> None:
@@ -93,7 +93,7 @@ class LockBook(Book):
         holders[grant.token] = Grant(grant.session, grant.shared)
 
     def _compare(self, index: int, machine: Machine) -> None:
-        """Compare the state machine with the book."""
+        """Compare the state machine with the checker."""
         for name, holders in self._holders.items():
             view = machine.locks.view(name, machine.now_ms)
             found = {one.token: (one.session, one.mode == "shared") for one in view.holders}
@@ -128,4 +128,4 @@ def turn(client: Client, session: Session) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("locks", book=LockBook, turn=turn)
+WORKLOAD = Workload("locks", checker=LockChecker, turn=turn)

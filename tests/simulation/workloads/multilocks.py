@@ -1,7 +1,7 @@
 """Requests for several locks: overlapping sets, single locks, and clients that forget locks.
 
-The book processes the events in order. Each event needs an outcome or the end of a session as its
-reason. The book also compares its locks with the state machine.
+The checker processes the events in order. Each event needs an outcome or the end of a session as its
+reason. The checker also compares its locks with the state machine.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 LOCKS = ("sim-east", "sim-north", "sim-south", "sim-west")
 
 
-class MultiLockBook(Book):
+class MultiLockChecker(Checker):
     """Check that requests are atomic and in order, mutual exclusion, and reasons for each loss."""
 
     def __init__(self, complain: Complain) -> None:
@@ -130,7 +130,7 @@ class MultiLockBook(Book):
                     )
 
     def check(self, machine: Machine) -> None:
-        """Compare the state machine with the book."""
+        """Compare the state machine with the checker."""
         for name, held in self._held.items():
             view = machine.locks.view(name, machine.now_ms)
             found = {one.token: one.session for one in view.holders}
@@ -184,4 +184,4 @@ def turn(client: Client, session: Session) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("multilocks", book=MultiLockBook, turn=turn)
+WORKLOAD = Workload("multilocks", checker=MultiLockChecker, turn=turn)

@@ -1,6 +1,6 @@
 """Waiting rooms in the simulator: many visitors join, and each keeps its place.
 
-The book counts places and steps itself, and compares the numbers with the machine.
+The checker counts places and steps itself, and compares the numbers with the machine.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from coterie.machine.machine import Machine
 from tests.machine.drive import listed
 from tests.simulation.clients import Client, Pause, Story
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 ROOMS = ("launch", "sale")
 SIZES, INTERVALS_MS, ACTIVE = (1, 3), (300, 700), (1, 2)
@@ -25,7 +25,7 @@ CHECKS_MS = {"launch": 0, "sale": 130}
 
 @dataclass(slots=True)
 class Room:
-    """One room, as the book counts it.
+    """One room, as the checker counts it.
 
     Attributes:
         steps: end and time of each step that has not expired.
@@ -87,7 +87,7 @@ class Room:
             self.due_ms = due_ms
 
 
-class RoomBook(Book):
+class RoomChecker(Checker):
     """Invariants K4 and K5: places in order, each assigned once; one step per interval; never back."""
 
     def __init__(self, complain: Complain) -> None:
@@ -205,4 +205,4 @@ def live(client: Client) -> Story:
         yield from client.call(DeleteRoom(name))
 
 
-WORKLOAD = Workload("rooms", book=RoomBook, live=live)
+WORKLOAD = Workload("rooms", checker=RoomChecker, live=live)

@@ -1,7 +1,7 @@
 """Semaphores: changing limits, queues with priorities, and clients that forget units.
 
-The book processes the events in order. Each event needs an outcome or the end of a session as its
-reason. The book also compares its semaphores with the state machine.
+The checker processes the events in order. Each event needs an outcome or the end of a session as its
+reason. The checker also compares its semaphores with the state machine.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 SEMAPHORES = ("sim-dock", "sim-pier")
 
 
-class SemaphoreBook(Book):
+class SemaphoreChecker(Checker):
     """Check the limit, the order of grants, and reasons for each loss of units."""
 
     def __init__(self, complain: Complain) -> None:
@@ -119,7 +119,7 @@ class SemaphoreBook(Book):
                         )
 
     def check(self, machine: Machine) -> None:
-        """Compare the state machine with the book."""
+        """Compare the state machine with the checker."""
         for name in SEMAPHORES:
             view = machine.semaphores.view(name, machine.now_ms)
             limit = None if view is None else view.limit
@@ -170,4 +170,4 @@ def turn(client: Client, session: Session) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("semaphores", book=SemaphoreBook, turn=turn)
+WORKLOAD = Workload("semaphores", checker=SemaphoreChecker, turn=turn)

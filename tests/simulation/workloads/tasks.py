@@ -1,6 +1,6 @@
 """Tasks: workers that share pools and die during their work, and schedules.
 
-The book tracks tasks by the outcomes, and compares them with the state machine. It gets slots from
+The checker tracks tasks by the outcomes, and compares them with the state machine. It gets slots from
 events, and calculates them independently.
 """
 
@@ -42,7 +42,7 @@ from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Fresh, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, NewOutcome, Workload
 
 MAIL, CRON = "tasks/mail", "tasks/cron"
 IDS = tuple(f"m{number}" for number in range(10))
@@ -57,7 +57,7 @@ SCHEDULES = {
 
 @dataclass(slots=True)
 class PoolPage:
-    """A pool in the book.
+    """A pool in the checker.
 
     Attributes:
         tasks: ids of one-time and of scheduled tasks, with their data.
@@ -78,7 +78,7 @@ class PoolPage:
     delayed: int = 0
 
 
-class TaskBook(Book):
+class TaskChecker(Checker):
     """Check for one holder per task, fair shares, no lost tasks, and each slot exactly once."""
 
     def __init__(self, complain: Complain) -> None:
@@ -159,7 +159,7 @@ class TaskBook(Book):
             for token in [token for token, holder in holders.items() if holder == session]:
                 del holders[token]
 
-    def _answer(self, entry: Entry, fresh: Fresh, most: dict[str, int]) -> None:
+    def _answer(self, entry: Entry, fresh: NewOutcome, most: dict[str, int]) -> None:
         outcome, command = fresh.outcome, fresh.command
         if isinstance(outcome, SessionClosed):
             self._forget(outcome.session)
@@ -320,7 +320,7 @@ class TaskBook(Book):
             del page.held[mine[0] or 0]
 
     def _compare(self, index: int, machine: Machine) -> None:
-        """Compare the state machine with the book."""
+        """Compare the state machine with the checker."""
         for name, page in self._pools.items():
             pictures = list(machine.tasks.tasks_of(name, machine.now_ms))
             ids = {task.id for task in pictures}
@@ -486,4 +486,4 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("tasks", book=TaskBook, turn=turn)
+WORKLOAD = Workload("tasks", checker=TaskChecker, turn=turn)

@@ -1,6 +1,6 @@
 """Tickets in the simulator: issuers come and go, and claimants wait in order.
 
-The book follows the events, and compares its tickets with those of the machine.
+The checker follows the events, and compares its tickets with those of the machine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from coterie.machine.events import Event
 from coterie.machine.machine import Machine
 from tests.simulation.clients import Client, Part, Pause, Session
 from tests.simulation.network import MS
-from tests.simulation.workloads.base import Book, Complain, Entry, Waiter, Waiters, Workload
+from tests.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 RESOURCES = ("sim-lab", "sim-seats")
 TICKETS = ("a", "b", "c")
@@ -28,7 +28,7 @@ Key = tuple[str, str]
 """A resource and a ticket."""
 
 
-class TicketBook(Book):
+class TicketChecker(Checker):
     """One claimant per ticket, with its data; claims in order; each loss has a reason."""
 
     def __init__(self, complain: Complain) -> None:
@@ -204,4 +204,4 @@ def turn(client: Client, session: Session) -> Part:
     session.note(outcome)
 
 
-WORKLOAD = Workload("tickets", book=TicketBook, turn=turn)
+WORKLOAD = Workload("tickets", checker=TicketChecker, turn=turn)

@@ -1,4 +1,4 @@
-"""The book of tasks must detect planted bugs within a few seeds, and report the right rule."""
+"""The checker of tasks must detect planted bugs within a few seeds, and report the right rule."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Use both clients with the same test code.
 
-`spoken(client)` has the methods of the asyncio client. Those of a SyncClient run in threads.
+`either_client` returns a client with the methods of the asyncio client. Those of a SyncClient run in threads.
 """
 
 from __future__ import annotations
@@ -38,40 +38,42 @@ MAKERS = frozenset(
 )
 
 
-class Spoken:
+class AsyncAdapter:
     """An object of the sync client with the interface of the asyncio client."""
 
-    def __init__(self, said: Any):
-        self.said = said
+    def __init__(self, sync_object: Any):
+        self._wrapped = sync_object
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self.said, name)
+        found = getattr(self._wrapped, name)
         if not callable(found):
             return wrapped(found)
         if name == "watch":
             return lambda *args, **kwargs: each(found, *args, **kwargs)
         # `client.lock` reads a lock; `session.lock` returns an object.
-        if name in MAKERS and not (name == "lock" and isinstance(self.said, SyncClient)):
+        if name in MAKERS and not (name == "lock" and isinstance(self._wrapped, SyncClient)):
             return lambda *args, **kwargs: wrapped(found(*args, **kwargs))
 
-        async def say(*args: Any, **kwargs: Any) -> Any:
+        async def call(*args: Any, **kwargs: Any) -> Any:
             return wrapped(await asyncio.to_thread(found, *args, **kwargs))
 
-        return say
+        return call
 
-    async def __aenter__(self) -> Spoken:
-        await asyncio.to_thread(self.said.__enter__)
+    async def __aenter__(self) -> AsyncAdapter:
+        await asyncio.to_thread(self._wrapped.__enter__)
         return self
 
     async def __aexit__(self, *left: Any) -> None:
-        await asyncio.to_thread(self.said.__exit__, *left)
+        await asyncio.to_thread(self._wrapped.__exit__, *left)
 
 
 def wrapped(found: Any) -> Any:
     """Wrap the result of a method of the sync client."""
     if isinstance(found, list):
         return [wrapped(each) for each in found]
-    return Spoken(found) if type(found).__module__.startswith("coterie.client.sync") else found
+    return (
+        AsyncAdapter(found) if type(found).__module__.startswith("coterie.client.sync") else found
+    )
 
 
 async def each(watch: Callable[..., Any], *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
@@ -84,8 +86,8 @@ async def each(watch: Callable[..., Any], *args: Any, **kwargs: Any) -> AsyncIte
         await asyncio.to_thread(items.close)
 
 
-def spoken(shell: str, endpoint: str, **settings: Any) -> Any:
+def either_client(shell: str, endpoint: str, **settings: Any) -> Any:
     """Return a client: "asyncio" or "sync"."""
     if shell == "asyncio":
         return Client(endpoint, **settings)
-    return Spoken(SyncClient(endpoint, **settings))
+    return AsyncAdapter(SyncClient(endpoint, **settings))

@@ -1,4 +1,4 @@
-"""The book of jobs must detect planted bugs within a few seeds, and report the right rule."""
+"""The checker of jobs must detect planted bugs within a few seeds, and report the right rule."""
 
 from __future__ import annotations
 
