@@ -460,10 +460,15 @@ def partition(world: World, rng: random.Random) -> Nemesis:
         left = set(names[: rng.randrange(1, len(names))])
         cuts = [(a, b) for a, b in _pairs(world) if (a in left) != (b in left)]
     world.say("network", f"partition ({kind}): {_show(cuts)}")
+    yield from _cut_for_a_while(world, rng, cuts)
+
+
+def _cut_for_a_while(world: World, rng: random.Random, cuts: list[tuple[str, str]]) -> Nemesis:
+    """Cut these links, and restore them after up to four seconds."""
     for a, b in cuts:
         world.network.cut(a, b)
     yield rng.randrange(200 * MS, 4 * SECOND)
-    world.say("network", f"mended: {_show(cuts)}")
+    world.say("network", f"restored: {_show(cuts)}")
     for a, b in cuts:
         world.network.mend(a, b)
 
@@ -480,12 +485,7 @@ def one_way(world: World, rng: random.Random) -> Nemesis:
         pairs = _pairs(world)
         cuts = rng.sample(pairs, rng.randrange(1, len(pairs) // 2 + 1))
     world.say("network", f"one-way cut: {_show(cuts)}")
-    for a, b in cuts:
-        world.network.cut(a, b)
-    yield rng.randrange(200 * MS, 4 * SECOND)
-    world.say("network", f"mended: {_show(cuts)}")
-    for a, b in cuts:
-        world.network.mend(a, b)
+    yield from _cut_for_a_while(world, rng, cuts)
 
 
 def away(world: World, rng: random.Random) -> Nemesis:
