@@ -31,17 +31,17 @@ async def voters(cluster: Cluster) -> dict[str, str]:
     return {node["id"]: node["member"] for node in json.loads(out)["nodes"]}
 
 
-async def until_told(cluster: Cluster, name: str, words: str) -> None:
+async def until_reported(cluster: Cluster, name: str, words: str) -> None:
     """Wait until `/readyz` of a node explains its state with these words."""
 
-    async def is_told() -> bool:
+    async def is_reported() -> bool:
         try:
             reply = await cluster.get(name, "/readyz")
         except aiohttp.ClientError:
             return False  # It is starting.
         return reply.status == 503 and words in reply.body["detail"]
 
-    await until(is_told, f"{words} at {name}")
+    await until(is_reported, f"{words} at {name}")
 
 
 async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> None:
@@ -59,7 +59,7 @@ async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> N
             for name in ("n1", "n2"):
                 # The leader hands over before it is removed.
                 assert (await members(cluster, "remove", name))[0] == 0
-                await until_told(cluster, name, "removed from the cluster")
+                await until_reported(cluster, name, "removed from the cluster")
                 await cluster.retire(name)
                 await load.grow(12)
         assert await voters(cluster) == dict.fromkeys(("n3", "n4", "n5"), "voter")
@@ -99,7 +99,7 @@ async def test_a_node_that_has_lost_its_data_is_replaced(tmp_path: Path) -> None
         await cluster.kill9(lost)
         cluster.wipe(lost)
         await cluster.start(lost)
-        await until_told(cluster, lost, "has lost its data")
+        await until_reported(cluster, lost, "has lost its data")
         code, out, _ = await finish("status", "--endpoints", cluster.members[leader].url)
         assert (code, f"run coterie members replace {lost}" in out) == (1, True)
         code, out, err = await members(cluster, "replace", lost)
@@ -133,11 +133,11 @@ async def test_wiped_nodes_found_no_cluster(tmp_path: Path) -> None:
         for name in ("n2", "n3"):
             cluster.wipe(name)
         await cluster.start("n2", "n3")
-        await until_told(cluster, "n2", "waiting for all peers")
+        await until_reported(cluster, "n2", "waiting for all peers")
         await cluster.start("n1")
         for name in ("n2", "n3"):
-            await until_told(cluster, name, "run coterie recover")
-        await until_told(cluster, "n1", "no leader")
+            await until_reported(cluster, name, "run coterie recover")
+        await until_reported(cluster, "n1", "no leader")
 
 
 async def test_an_old_copy_of_a_data_folder_is_refused(tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ async def test_an_old_copy_of_a_data_folder_is_refused(tmp_path: Path) -> None:
         cluster.wipe(name)
         shutil.copytree(copy, data)
         await cluster.start()
-        await until_told(cluster, name, "a later start of this node")
+        await until_reported(cluster, name, "a later start of this node")
         await cluster.kill9(name)
         cluster.wipe(name)
         await cluster.start(name)

@@ -77,7 +77,7 @@ class TestFailures:
         drive.one(CloseSession(two))
         assert drive.task().runs[0].failures == 1
 
-    def test_during_its_delay_a_task_is_nobodys_and_in_no_share(self) -> None:
+    def test_during_its_delay_a_task_has_no_holder_and_is_in_no_share(self) -> None:
         """Its worker has room for others; afterwards any worker may have it."""
         drive = WallDrive()
         one, two = drive.open(10_000, 10_000, now_ms=0)

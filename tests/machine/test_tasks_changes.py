@@ -50,7 +50,7 @@ class TestTakenAway:
         assert drive.work(session, limit=0, confirm=True).given_back == held
 
     @pytest.mark.parametrize("stop", ["release", "finish", "leave", "close", "die", "be told"])
-    def test_put_again_it_is_nobodys_until_its_holder_has_stopped(
+    def test_put_again_it_is_not_assigned_until_its_holder_has_stopped(
         self, how: str, stop: str
     ) -> None:
         """Otherwise two workers would do it at once."""

@@ -15,7 +15,7 @@ from tests.simulation.planted import Plant, assert_detected
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def any_token_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     """A late worker can still use its token."""
     strict = Jobs._not_held_now
 
@@ -81,7 +81,7 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(JobStore, "give_up", careless)
 
 
-def keys_are_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def keys_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two jobs can have the same key."""
     monkeypatch.setattr(Tube, "job_of", lambda tube, key: None)
 
@@ -111,13 +111,13 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "laws"),
     [
-        (any_token_will_do, {"a late token is stale"}),
+        (any_token_is_accepted, {"a late token is stale"}),
         (reserved_jobs_can_be_cancelled, {"no worker after a cancel"}),
         (delays_are_cut_short, {"no job early"}),
         (dates_are_forgotten, {"no job late"}),
         (reservations_end_early, {"one worker at a time", "jobs"}),
         (a_failed_job_is_dropped, {"jobs", "no job lost"}),
-        (keys_are_not_looked_at, {"one job per key"}),
+        (keys_are_ignored, {"one job per key"}),
         (a_touch_does_nothing, {"a touch gives a whole TTR"}),
         (released_jobs_are_ready_at_once, {"no job early"}),
         (jobs_remain_with_ended_sessions, {"jobs"}),

@@ -29,7 +29,7 @@ def several_locks_are_overtaken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "rank_of", lambda *of: min(blind(*of), rank_of(*of)))
 
 
-def a_held_lock_is_no_obstacle(monkeypatch: pytest.MonkeyPatch) -> None:
+def a_held_lock_is_granted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Several locks are granted to the first request in all queues."""
     monkeypatch.setattr(multilocks, "_fits", lambda lock, session, shared: True)
 
@@ -60,12 +60,12 @@ def locks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LockTable, "take", forgetful)
 
 
-def nothing_is_looked_at_beforehand(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_command_is_checked_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """Atomic batches are executed like other ones."""
     monkeypatch.setattr(batch.Batches, "_refused", lambda self, command: None)
 
 
-def only_the_first_is_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def only_the_first_command_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Later commands can still be refused."""
     refused = batch.Batches._refused
 
@@ -79,11 +79,11 @@ def only_the_first_is_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     ("plant", "workload", "laws"),
     [
         (several_locks_are_overtaken, "multilocks", {"no barging"}),
-        (a_held_lock_is_no_obstacle, "multilocks", {"mutual exclusion"}),
+        (a_held_lock_is_granted, "multilocks", {"mutual exclusion"}),
         (the_last_lock_is_missing, "multilocks", {"all or none"}),
         (locks_remain_with_ended_sessions, "multilocks", {"no orphaned grants", "locks"}),
-        (nothing_is_looked_at_beforehand, "batch", {"all or none"}),
-        (only_the_first_is_looked_at, "batch", {"all or none"}),
+        (no_command_is_checked_first, "batch", {"all or none"}),
+        (only_the_first_command_is_checked, "batch", {"all or none"}),
     ],
 )
 def test_a_planted_bug_is_detected(

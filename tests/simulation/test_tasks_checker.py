@@ -16,7 +16,7 @@ from tests.simulation.planted import Plant, assert_detected
 pytestmark = pytest.mark.usefixtures("quiet")
 
 
-def any_token_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks can be finished with any token, as in go-session-lock."""
     find = tasks._find
 
@@ -101,7 +101,7 @@ def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "laws"),
     [
-        (any_token_will_do, {"one holder of a task"}),
+        (any_token_is_accepted, {"one holder of a task"}),
         (everything_for_the_first, {"fair shares"}),
         (shares_are_wrong, {"fair shares"}),
         (tasks_remain_with_ended_sessions, {"tasks", "no exception in apply"}),

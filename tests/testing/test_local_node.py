@@ -29,7 +29,7 @@ def opened(node: LocalNode, ttl_ms: int = 10_000) -> str:
     return outcome.session
 
 
-def test_commands_of_nobodys_are_answered_at_once(node: LocalNode) -> None:
+def test_commands_without_a_client_are_answered_at_once(node: LocalNode) -> None:
     """Each has its own log entry, and needs no event loop."""
     session = opened(node)
     node.advance(9_999)
