@@ -244,3 +244,16 @@ async def test_responses_have_the_headers_of_http(node: LocalNode, client: Clien
         await client.keepalive("unknown")
     response = await client.call(Request("GET", "/v1/locks?consistency=stale"))
     assert (response.index, response.stale_ms) == (node.applied_index, 0)
+
+
+@pytest.mark.parametrize("iterations", range(10))
+async def test_a_client_can_be_closed_while_its_channel_connects(
+    client: Client, iterations: int
+) -> None:
+    """In one of these iterations, uvloop does not report the end of the connection."""
+    call = asyncio.create_task(client.lock("orders"))
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    closing = asyncio.create_task(client.close())
+    await until(closing.done)
+    await asyncio.gather(call, return_exceptions=True)

@@ -172,6 +172,10 @@ class Channel(asyncio.Protocol):
             )
             keep_alive(stream.get_extra_info("socket"))
             stream.write(request)
+        except asyncio.CancelledError:
+            # uvloop does not report the end of a connection that is cancelled as it is made.
+            self.connection_lost(None)
+            raise
         except ConnectionRefusedError as error:
             self.close(str(error))
         except (OSError, ValueError, RuntimeError) as error:
