@@ -92,7 +92,7 @@ class Deadlines:
 
     def pop_due(self, now_ms: int) -> tuple[int, Timed] | None:
         """Disarm and return (kind, target) of the first deadline that is due, if any."""
-        if self.due_ms(now_ms) is None:
+        if not self._heap or self.due_ms(now_ms) is None:
             return None
         _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED

@@ -480,9 +480,9 @@ class Machine:
         while self.jobs.store.meet_date():
             core.settle()
         self.tasks.slots.follow_clock()
-        for _ in range(limits.SLOTS_DUE_PER_ENTRY_MAX):
-            if (due := core.wall_deadlines.pop_due(core.wall_ms)) is None:
-                break
+        left = limits.SLOTS_DUE_PER_ENTRY_MAX
+        while left and (due := core.wall_deadlines.pop_due(core.wall_ms)) is not None:
+            left -= 1
             kind, target = due
             self._timers[kind](target)
             core.settle()

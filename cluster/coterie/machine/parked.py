@@ -112,13 +112,16 @@ class KeptPosition(NamedTuple):
 
 
 class KeptPositions:
-    """Positions of entries that recently left their queues without a grant, oldest first."""
+    """Positions of entries that recently left their queues without a grant, oldest first.
+
+    Attributes:
+        by_owner: their arrivals. A session can have several entries in the queue of a semaphore.
+    """
 
     __slots__ = ("_by_arrival", "by_owner")
 
     def __init__(self) -> None:
         self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
-        # A session can have several entries in the queue of a semaphore.
         self.by_owner: dict[Owner, list[int]] = {}
 
     def __iter__(self) -> Iterator[KeptPosition]:

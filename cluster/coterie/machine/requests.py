@@ -281,14 +281,13 @@ class RequestMemory:
 
     def forget_keys(self, now_ms: int) -> None:
         """Drop expired keys, at most a fixed number per log entry."""
-        keys = self.keys
-        for _ in range(limits.KEYS_FORGOTTEN_PER_ENTRY_MAX):
-            if not keys:
-                return
+        keys, left = self.keys, limits.KEYS_FORGOTTEN_PER_ENTRY_MAX
+        while keys and left:
             key = next(iter(keys))
             if keys[key].settled_ms + limits.IDEMPOTENCY_KEY_MS > now_ms:
                 return
             self._forget_key(key)
+            left -= 1
 
 
 def _principal_of(key: str) -> str:

@@ -147,12 +147,13 @@ class Locks(Primitive):
         place = None if lock is None or lock.places is None else lock.places.get(session.id)
         if place is None and (refusal := core.no_room(session)) is not None:
             return refusal
-        arrival, since_ms = core.arrival(session.id, KIND, name)
         if lock is None:
             if (refusal := core.full("locks", limits.LOCKS_MAX, name)) is not None:
                 return refusal
-            core.left.forget(arrival)
+            if core.left.by_owner:
+                core.left.forget(core.arrival(session.id, KIND, name)[0])
             return self._table.grant(self._table.new(name), session, name, shared, command.note)
+        arrival, since_ms = core.arrival(session.id, KIND, name)
         if place is None:
             rank = rank_of(lock, command.priority, arrival)
             if rank == 0 and is_compatible(lock, shared):

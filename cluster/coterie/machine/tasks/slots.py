@@ -155,10 +155,9 @@ class Slots:
 
     def follow_clock(self) -> None:
         """Request the slots again that were computed before the clock was set back."""
-        wall_ms = self._core.wall_ms
-        for _ in range(SLOTS_DUE_PER_ENTRY_MAX):
-            if not self.is_ahead_of(wall_ms):
-                return
+        wall_ms, left = self._core.wall_ms, SLOTS_DUE_PER_ENTRY_MAX
+        while left and self.is_ahead_of(wall_ms):
+            left -= 1
             task = self._seen.peekitem()[1]
             timing = task.timing
             self._stop(timing)
