@@ -33,14 +33,15 @@ class RequestLimits:
         Raises:
             Problem: `overloaded`; the request was not counted.
         """
-        if self._in_progress[lane] >= self._max[lane]:
+        count = self._in_progress[lane]
+        if count >= self._max[lane]:
             self.refused += 1
             raise Problem(
                 "overloaded",
                 f"this node has {self._max[lane]} {lane.name.lower()} requests in progress; "
                 "try again in a moment, or another node",
             )
-        self._in_progress[lane] += 1
+        self._in_progress[lane] = count + 1
 
     def leave(self, lane: Lane) -> None:
         """Stop counting a request."""

@@ -26,10 +26,10 @@ from coterie.gateway.backups import send_backup
 from coterie.gateway.node_replies import wait_for_reply
 from coterie.gateway.principals import ANYBODY, NotYetKnown
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.requests import ParsedRequest, bad_request, wants_cbor
+from coterie.gateway.requests import ParsedRequest, bad_request, check_key, wants_cbor
 from coterie.gateway.router import Router
 from coterie.gateway.routes import Backup, Lane, Local, Read, Stream, Write
-from coterie.gateway.service import Context, RouteHandler, Target
+from coterie.gateway.service import Context, RouteHandler, Target, fingerprint_of
 from coterie.gateway.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
 from coterie.http import browsers
 from coterie.http.connection import Connection
@@ -75,7 +75,7 @@ class RoutePlan:
         cbor: respond in CBOR.
         key: the Idempotency-Key, if it is not in a KEY_LINE.
         without_body: respond to a HEAD request.
-        is_traced: report the duration of each step.
+        kind: the class of its exchanges.
     """
 
     site: ApiHandler
@@ -92,7 +92,7 @@ class RoutePlan:
     without_body: bool
     body_bytes_max: int
     is_cacheable: bool
-    is_traced: bool
+    kind: type[ApiExchange]
     wants_body: bool = True
 
     @property
@@ -106,8 +106,7 @@ class RoutePlan:
         Args:
             own: the Idempotency-Key of a KEY_LINE.
         """
-        kind = TracedExchange if self.is_traced else ApiExchange
-        exchange = connection.exchange = kind(self, connection)
+        exchange = connection.exchange = self.kind(self, connection)
         if len(body) > _LARGE_BYTES:
             self.site.defer(exchange, partial(exchange.start, body, own))
         else:
@@ -192,7 +191,7 @@ class ApiHandler:
             head.method == "HEAD",
             service.route.body_bytes_max,
             is_repeated and (authorization is None or not is_open),
-            b"coterie-trace" in head.fields,
+            TracedExchange if b"coterie-trace" in head.fields else ApiExchange,
         )
 
     def refuse(self, status: HTTPStatus, detail: str) -> bytes:
@@ -345,9 +344,13 @@ class ApiExchange:
                 if own is not None and plan.key is not None:
                     raise bad_request("Idempotency-Key", "must be sent once")
                 key = plan.key if own is None else own
-                command, fingerprint = service.command(request, key)
+                command, fingerprint = route.command(request), None
                 if key is not None:
+                    check_key(key)
+                    fingerprint = fingerprint_of(route, command)
                     key = request.principal.own_key(key)
+                if route.seal is not None:
+                    command = route.seal(command, request.principal.mark)
             if plan.is_guarded and self._context.principals.is_on:
                 machine = self._context.node.machine
                 request, needs = check(machine, route, request, command)

@@ -1,4 +1,4 @@
-"""The steps of a request: parse it, make the command or read the state, make the response.
+"""The steps of a request: parse it, read the state, make the response.
 
 The functions do not wait and do no I/O. `exchange.py` calls them in order.
 """
@@ -23,7 +23,7 @@ from coterie.gateway.admission import RequestLimits
 from coterie.gateway.passes import Passes
 from coterie.gateway.principals import Principals
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader, check_key
+from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader
 from coterie.gateway.routes import PathReader, Read, ReadContext, Route, Write
 from coterie.gateway.watchers import Hub
 from coterie.node.api import NodeApi
@@ -100,25 +100,6 @@ class RouteHandler:
         if self.route.ignores_query:
             raw_query = ""
         return self._path.read(raw_path), self._query.read(raw_query)
-
-    def command(self, request: ParsedRequest, key: str | None) -> tuple[Command, bytes | None]:
-        """Return the command of a Write, and the digest of the request if it has a key.
-
-        Args:
-            key: value of the header Idempotency-Key.
-
-        Raises:
-            Problem: `bad_request`.
-        """
-        route = self.route
-        assert isinstance(route, Write)
-        if key is not None:
-            check_key(key)
-        command = route.command(request)
-        fingerprint = None if key is None else fingerprint_of(route, command)
-        if route.seal is not None:
-            command = route.seal(command, request.principal.mark)
-        return command, fingerprint
 
     def settle(self, outcome: Outcome, cbor: bool) -> Response:
         """Return the response for the outcome of a command."""

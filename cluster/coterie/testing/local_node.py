@@ -71,6 +71,7 @@ class LocalNode:
         self._wall_ahead_ms = None if wall_ms is None else wall_ms - self._time_ms
         self._slots_asked = 0
         self._index = 0
+        self._codec = commands.at(levels.LEVEL)
         self._next_seq = 1
         self._waiting: dict[int, _PendingRequest] = {}
         self._fresh: list[LogRequest] = []
@@ -103,7 +104,7 @@ class LocalNode:
     ) -> int:
         seq = self._number()
         self.taken.append(command)
-        copy = commands.decode(commands.encode(command))
+        copy = self._codec.decode(self._codec.encode(command))
         self._waiting[seq] = _PendingRequest(on_reply)
         self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index))
         if len(self._fresh) == 1:

@@ -138,13 +138,14 @@ def reply_of(outcome: type[Outcome]) -> Reply:
     if outcome.http_statuses == (204,):
         return lambda _: Response(204)
     convert, token = converter(outcome), _members_of(outcome).get("token")
-    token_of = token.get if token is not None and token.type == Token else lambda _: None
+    token_of = token.get if token is not None and token.type == Token else None
     if len(outcome.http_statuses) == 1 and outcome.location is Outcome.location:
         status = outcome.http_statuses[0]
-        return lambda one: Response(status, convert(one), token_of(one))
+        return lambda one: Response(status, convert(one), token_of(one) if token_of else None)
 
     def respond(one: Any) -> Response:
-        return Response(one.http_status, convert(one), token_of(one), one.location)
+        token = token_of(one) if token_of else None
+        return Response(one.http_status, convert(one), token, one.location)
 
     return respond
 
