@@ -137,3 +137,15 @@ def test_a_repeated_request_may_have_lost_its_position() -> None:
     story.ok(story.first, token=6, attempts=2)
     story.ok(story.later, token=5)
     assert WAITERS.check(story.lines).passed
+
+
+def test_a_holder_of_several_locks_gets_its_old_token_for_one_of_them() -> None:
+    """That is not a new grant, so it overtakes no waiter."""
+    story = Queue()
+    asked = {"session": "h", "locks": [{"name": "x"}]}
+    story.did("lock.acquire_many", "", asked, locks=[{"name": "x", "token": 4}])
+    first = story.begin("lock.acquire", "x", session="a", wait_ms=1_000)
+    story.did("lock.read", "x", holders=[{"session": "h", "token": 4}], waiters=[{"session": "a"}])
+    story.did("lock.acquire", "x", {"session": "h"}, token=4)
+    story.ok(first, token=5)
+    assert WAITERS.check(story.lines).passed

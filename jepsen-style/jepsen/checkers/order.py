@@ -191,6 +191,7 @@ class _Queue:
     """All requests for one object, in the order in which they were sent."""
 
     def __init__(self, name: str, about: Sequence[Call]) -> None:
+        self._name = name
         self.calls = sorted(about, key=lambda call: call.start_ns)
         self._starts = [call.start_ns for call in self.calls]
         self._of_session: dict[str, list[Call]] = {}
@@ -239,7 +240,7 @@ class _Queue:
         return later.f == "semaphore.acquire" or not any(
             call.may_have_happened
             and call.start_ns < later.start_ns
-            and _is_same_grant(call, later)
+            and _is_same_grant(call, later, self._name)
             for call in self._of_session[later.session]
         )
 
@@ -252,8 +253,8 @@ def _asks(call: Call) -> Iterable[str]:
     return ()
 
 
-def _is_same_grant(call: Call, later: Call) -> bool:
-    return call.is_open or call.answer.get("token") == later.answer.get("token")
+def _is_same_grant(call: Call, later: Call, name: str) -> bool:
+    return call.is_open or _token(call, name) == _token(later, name)
 
 
 def _token(call: Call, name: str) -> int | None:
