@@ -691,7 +691,7 @@ PLANTS: Final = (
         "G12",
         _reads_not_confirmed,
         Simulated(frozenset({"no stale reads"}), "partitions"),
-        Real(frozenset({"K1 linearizable locks"}), "locks", "leader-alone"),
+        Real(frozenset({"K1 linearizable locks"}), "locks", "leader-alone", budget=6),
     ),
     Plant(
         "g13-stock",
