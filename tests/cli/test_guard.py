@@ -114,6 +114,20 @@ class TestForce:
         assert code == 76
         assert "guard process was killed" in err
 
+    def test_the_guard_wakes_up_at_its_deadlines(self) -> None:
+        """With a short TTL, the whole margin is as long as the time between regular checks."""
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            guarding = guard.CommandGuard(theirs)
+            with subprocess.Popen(["true"]) as command:
+                guarding._command = command
+            guarding._handle({"until": [1_000, 1_100]})
+            assert [guarding._pause_s(ms) for ms in (0, 950, 1_010)] == [0.2, 0.05, 0]
+            guarding._sent_signal = signal.SIGTERM
+            assert guarding._pause_s(1_010) == 0.09
+            guarding._sent_signal = signal.SIGKILL
+            assert guarding._pause_s(1_110) == 0.2
+
     def test_the_parent_knows_the_command_before_it_runs(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:

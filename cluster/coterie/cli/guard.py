@@ -73,7 +73,7 @@ class CommandGuard:
         signals = _handle_signals()
         while not self._is_finished:
             sources = [signals] if self._is_parent_gone else [signals, self._parent.fileno()]
-            ready, _, _ = select.select(sources, [], [], CHECK_EVERY_S)
+            ready, _, _ = select.select(sources, [], [], self._pause_s(_now_ms()))
             if signals in ready:
                 os.read(signals, 4_096)
             if self._parent.fileno() in ready:
@@ -85,6 +85,13 @@ class CommandGuard:
             self._parent.shutdown(socket.SHUT_WR)
             while self._parent.recv(65_536):
                 pass
+
+    def _pause_s(self, now_ms: int) -> float:
+        """Return the time until the next check. A deadline must not wait for a regular one."""
+        if self._command is None or self._sent_signal == signal.SIGKILL:
+            return CHECK_EVERY_S
+        due_ms = self._kill_at if self._sent_signal else min(self._term_at, self._kill_at)
+        return min(CHECK_EVERY_S, max(0, due_ms - now_ms) / 1_000)
 
     def _receive(self) -> None:
         try:
@@ -152,7 +159,7 @@ class CommandGuard:
             if not left:
                 self._is_finished = True
                 return
-        now = time.clock_gettime_ns(CLOCK) // 1_000_000
+        now = _now_ms()
         if now >= self._kill_at:
             # Repeatedly, because they may start new processes in the meantime.
             self._terminate(signal.SIGKILL)
@@ -276,6 +283,10 @@ def dies_with_parent() -> Callable[[], None]:
                 os._exit(128 + signal.SIGKILL)
 
     return prepare
+
+
+def _now_ms() -> int:
+    return time.clock_gettime_ns(CLOCK) // 1_000_000
 
 
 def _session_of(process: Process) -> int | None:
