@@ -57,7 +57,7 @@ class SyncClient:
         self._write("Client")
         # Only `RunnerMixin` uses it.
         self._write("Task")
-        body = "\n\n".join(self.written.values())
+        body = "\n\n".join([*self.written.values(), "RunnerMixin._task_class = SyncTask\n"])
         used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
         lines = ['"""The client for synchronous code."""', "from __future__ import annotations"]
         # Parameters may have the name of something else; ruff removes what is not used.

@@ -11,8 +11,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 CLUSTER = Path(__file__).parents[1] / "cluster" / "coterie"
@@ -254,3 +256,10 @@ def nondeterminism(tree: ast.AST) -> Iterator[tuple[int, str]]:
                         ast.Set() | ast.SetComp() | ast.Call(func=ast.Name(id="set" | "frozenset"))
                     ):
                         yield walked.lineno, "the order of a set"
+
+
+def test_there_are_no_import_cycles() -> None:
+    """Imports inside of functions count, but not those for type checking."""
+    graph = grimp.build_graph("coterie", exclude_type_checking_imports=True, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    TopologicalSorter(imports).prepare()

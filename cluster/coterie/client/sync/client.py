@@ -2047,3 +2047,6 @@ class SyncTask(SyncAttempt):
             {...'id': 'orders', ...}
         """
         self._portal.run(self._inner.release(delay=delay, error=error, final=final))
+
+
+RunnerMixin._task_class = SyncTask

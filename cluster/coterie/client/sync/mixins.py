@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from functools import partial, wraps
-from typing import Any, Self, TypeVar, overload
+from typing import Any, ClassVar, Self, TypeVar, overload
 
 from coterie.client.aio import Client
 from coterie.client.held import Acquirable
@@ -249,6 +249,8 @@ class RunnerMixin(Handle):
     """Registers functions for tasks."""
 
     _inner: Runner
+    # Set by the generated module, which imports this one.
+    _task_class: ClassVar[type[Handle]]
 
     @overload
     def task(self, do: F, /) -> F: ...
@@ -263,11 +265,10 @@ class RunnerMixin(Handle):
             ... def weekly(task):
             ...     print("report for", task.slot_ms)
         """
-        from coterie.client.sync.client import SyncTask  # noqa: PLC0415 - it imports this module
 
         def register(function: F) -> F:
             add = self._inner.task(do) if isinstance(do, str) else self._inner.task
-            add(in_thread(SyncTask, self._portal, function))
+            add(in_thread(self._task_class, self._portal, function))
             return function
 
         return register if isinstance(do, str) else register(do)
