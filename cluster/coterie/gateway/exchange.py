@@ -493,9 +493,7 @@ class ApiExchange:
     def _count(self, status: int, index: int | None = None) -> None:
         """Count the request as ended, in its lane, the metrics and the logs."""
         plan, context = self._plan, self._context
-        if self._lane is not None:
-            context.admission.leave(self._lane)
-            self._lane = None
+        self._leave()
         seconds = context.clock() - self._started
         plan.service.done(status, seconds)
         if seconds >= context.slow_s and index is not None and not self.waits:

@@ -241,7 +241,7 @@ class Core:
         if owner is not None and self.left.by_owner:
             left = self.left.find((owner, kind, "\n".join(names)), self.now_ms)
         if left is None:
-            return self.arrivals + 1, self.now_ms
+            return self.next_arrival(), self.now_ms
         return left.arrival, left.since_ms
 
     def park(self, place: QueueEntry, wait_ms: int) -> Parked:
