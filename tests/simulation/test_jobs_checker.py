@@ -4,41 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.jobs import Cancelled
-from coterie.machine.jobs import jobs
 from coterie.machine.jobs.jobs import Jobs
 from coterie.machine.jobs.store import JobStore
 from coterie.machine.jobs.tubes import Hold, Job, Tube
-from jepsen.zoo.species import edited
+from jepsen.zoo.registry import ZOO
+from jepsen.zoo.species import edited, planted
 from tests.simulation.planted import Plant, assert_detected
 
 pytestmark = pytest.mark.usefixtures("quiet")
-
-
-def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A late worker can still use its token."""
-    strict = Jobs._not_held_now
-
-    def lax(self: Jobs, command: jobs.DeleteJob) -> object:
-        refusal = strict(self, command)
-        job = self.store.jobs.get(command.job)
-        return refusal if job is None or job.hold is None else None
-
-    monkeypatch.setattr(Jobs, "_not_held_now", lax)
-
-
-def reserved_jobs_can_be_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cancel removes a reserved job."""
-    cancel = Jobs._cancel
-
-    def ruthless(self: Jobs, job_id: int | None) -> Cancelled:
-        job = None if job_id is None else self.store.jobs.get(job_id)
-        if job is None or job.hold is None:
-            return cancel(self, job_id)
-        self.store.remove(job, "cancelled")
-        return Cancelled(job.id, True, "gone", None)
-
-    monkeypatch.setattr(Jobs, "_cancel", ruthless)
 
 
 def delays_are_cut_short(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,8 +84,6 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "laws"),
     [
-        (any_token_is_accepted, {"a late token is stale"}),
-        (reserved_jobs_can_be_cancelled, {"no worker after a cancel"}),
         (delays_are_cut_short, {"no job early"}),
         (dates_are_forgotten, {"no job late"}),
         (reservations_end_early, {"one worker at a time", "jobs"}),
@@ -129,3 +100,12 @@ def test_a_planted_bug_is_detected(
 ) -> None:
     plant(monkeypatch)
     assert_detected("jobs", laws)
+
+
+@pytest.mark.parametrize(
+    ("name", "law"),
+    [("jobs-token", "a late token is stale"), ("jobs-cancel", "no worker after a cancel")],
+)
+def test_a_bug_of_the_zoo_is_detected(name: str, law: str) -> None:
+    with planted(ZOO[name]):
+        assert_detected("jobs", {law})
