@@ -279,13 +279,13 @@ from __future__ import annotations
 from typing import Any
 from coterie.errors import (
     ConnectionLost, CoterieError, Internal, KnownRefusal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown,
-    Timeout,
+    Timeout, WrongCluster,
 )
 
 FAILURES: dict[str, type[CoterieError]] = {
     kind.code: kind
     for kind in (
-        ConnectionLost, Internal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown, Timeout
+        ConnectionLost, Internal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown, Timeout, WrongCluster
     )
 }
 

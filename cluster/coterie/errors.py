@@ -8,6 +8,7 @@ Every error states whether the operation certainly did not happen.
     │   ├── Overloaded          a queue is full; try again after a pause
     │   ├── MemoryFull          the memory of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
+    │   ├── WrongCluster        the endpoints belong to different clusters, or to a restored one
     │   └── Refused             the cluster refused it; `code` explains why
     └── Indefinite              it may have happened; repeat it with the same Idempotency-Key
         ├── Timeout             no response arrived in time
@@ -136,6 +137,12 @@ class NotReady(Definite):
     """The node is not ready."""
 
     code = "not_ready"
+
+
+class WrongCluster(Definite):
+    """The endpoints belong to different clusters, or the cluster was replaced, as by a restore."""
+
+    code = "wrong_cluster"
 
 
 class Indefinite(CoterieError):

@@ -66,11 +66,14 @@ def _proof(key: bytes) -> bytes:
     return base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
 
 
-def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> tuple[bytes, str | None]:
+def accept(
+    fields: Mapping[bytes, bytes], subprotocols: Sequence[str], more: Mapping[str, str]
+) -> tuple[bytes, str | None]:
     """Return the response to an opening handshake, and the subprotocol if the client has offered any.
 
     Args:
         fields: of a GET request, by lower-case name.
+        more: further header fields of the response.
 
     Raises:
         ValueError: the request is not a valid handshake. The message starts with the name of a field.
@@ -91,6 +94,7 @@ def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> tuple[
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         f"Sec-WebSocket-Accept: {_proof(key).decode()}\r\n"
     )
+    response += "".join(f"{name}: {value}\r\n" for name, value in more.items())
     chosen = None
     if offered := fields.get(b"sec-websocket-protocol", b"").decode("latin-1"):
         names = map(str.strip, offered.split(","))

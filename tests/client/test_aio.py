@@ -92,7 +92,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
         await client.open_session(ttl_ms=9_000)
         await client.open_session(ttl_ms=9_000)
         await client.close()
-    assert len(server.seen) == 2
+    assert [path for _, path, _ in server.seen] == ["/livez", "/v1/sessions", "/v1/sessions"]
 
 
 async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:

@@ -36,6 +36,7 @@ async def test_download_the_state(any_api: Api) -> None:
     now = any_api.node.machine
     assert (info.index, info.last_token) == (machine.index, now.tokens.last)
     assert info.index == int(got.headers["Coterie-Index"])
+    assert got.headers["Coterie-Cluster"] == any_api.node.cluster_id
     assert info.last_token >= granted.body["token"]
     assert list(machine.dump()) == list(now.dump())
     assert (await any_api.call("HEAD", "/v1/cluster/backup")).raw == b""

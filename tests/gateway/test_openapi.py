@@ -108,8 +108,16 @@ def test_operations_are_complete(document: Any) -> None:
     assert names == ["name", "wait", "Idempotency-Key"]
     assert set(acquire["responses"]["200"]["content"]) == {JSON, CBOR}
     assert set(acquire["responses"]["409"]["content"]) == {PROBLEM_JSON, PROBLEM_CBOR}
-    assert set(acquire["responses"]["200"]["headers"]) == {"Coterie-Index", "Coterie-Token"}
-    assert set(acquire["responses"]["503"]["headers"]) == {"Coterie-Index", "Retry-After"}
+    assert set(acquire["responses"]["200"]["headers"]) == {
+        "Coterie-Cluster",
+        "Coterie-Index",
+        "Coterie-Token",
+    }
+    assert set(acquire["responses"]["503"]["headers"]) == {
+        "Coterie-Cluster",
+        "Coterie-Index",
+        "Retry-After",
+    }
     body = document["components"]["schemas"]["AcquireLockBody"]
     assert (body["required"], body["additionalProperties"]) == (["session"], False)
     revoke = document["paths"]["/v1/resources/{name}/tickets/{ticket}"]["delete"]

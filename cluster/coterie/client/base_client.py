@@ -23,6 +23,7 @@ from coterie.client.authorization import authorization
 from coterie.client.backoff import Backoff
 from coterie.client.clock import now_ms
 from coterie.client.core import (
+    CLUSTER,
     DEFAULT_ENDPOINTS,
     Call,
     ClientClosed,
@@ -42,6 +43,7 @@ from coterie.client.core import (
 from coterie.client.keepalives import KeepaliveBatcher, renewed_in
 from coterie.client.payloads import command_of
 from coterie.client.refusals import IdempotencyKeyReused
+from coterie.client.renewer import LOG, LeaseRenewer
 from coterie.client.responses import (
     ClusterState,
     Leadership,
@@ -53,7 +55,7 @@ from coterie.client.responses import (
 )
 from coterie.client.transport import Subscriber, Transport, read_body
 from coterie.client.watching import EventStream, WatchItem
-from coterie.errors import CoterieError, Indefinite, Refused
+from coterie.errors import CoterieError, Indefinite, Refused, WrongCluster
 
 # `_outcome` repeats an abandoned request with this wait, and pauses between two attempts.
 OUTCOME_WAIT_MS = 500
@@ -98,6 +100,8 @@ class BaseClient:
         self._clock = clock
         self._pid = os.getpid()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
+        self._leases: weakref.WeakSet[LeaseRenewer] = weakref.WeakSet()
+        self._comparison: asyncio.Task[None] | None = None
         self._background: set[asyncio.Task[Any]] = set()
         self._keepalives = KeepaliveBatcher(self._send_keepalives)
         self._own_transport: Transport | None = None
@@ -404,7 +408,8 @@ class BaseClient:
                 comment every 5 s.
 
         Yields:
-            `Event`, or `Resync` if events were lost: then read the current state again.
+            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
+            again.
 
         Raises:
             Refused: the request is invalid.
@@ -421,8 +426,14 @@ class BaseClient:
             query.append(("session", session))
         stream = EventStream(after, nodes=len(self._endpoints))
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
+        cluster = self._endpoints.cluster
+        replacements = cluster.replacements
         while True:
             await self._find_node()
+            if replacements != cluster.replacements:
+                replacements = cluster.replacements
+                stream.restart()
+            expected = {} if cluster.id is None else {CLUSTER: cluster.id}
             position = [("after", stream.after)] if stream.after is not None else []
             endpoint = self._endpoints.current
             url = URL(
@@ -437,16 +448,18 @@ class BaseClient:
                 async with asyncio.timeout(self._policy.attempt_ms / 1_000):
                     opening = await transport.pool().get(
                         url,
-                        headers=authorization(self._token),
+                        headers=authorization(self._token) | expected,
                         timeout=timeout,
                         allow_redirects=False,
                     )
                 async with opening as response:
                     polls[watch] = response.close
-                    if response.status != 200:
+                    if not cluster.accepts(response.headers.get(CLUSTER)):
+                        await self._compare_endpoints()
+                    elif response.status != 200:
                         body = await read_body(response)
                         error = error_of(response.status, problem_in(body), endpoint)
-                        if not error.retryable:
+                        if not error.retryable and not isinstance(error, WrongCluster):
                             raise error
                     else:
                         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
@@ -483,13 +496,55 @@ class BaseClient:
             []
         """
         policy = self._policy if policy is None else policy
+        cluster = self._endpoints.cluster
+        replacements = cluster.replacements
+        if cluster.needs_comparison and not request.is_read:
+            await self._compare_endpoints()
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)
         limit_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         deadline_ms = self._clock() + limit_ms + request.wait_ms
-        call = Call(request, self._endpoints, policy, backoff, deadline_ms)
-        if not self._endpoints.has_answered and not request.may_overlap:
-            await self._find_node()
-        return await self._transport().run(call, request)
+        is_repeated = False
+        while True:
+            if not self._endpoints.has_answered and not request.may_overlap:
+                await self._find_node()
+            cluster.check(request, replacements)
+            call = Call(request, self._endpoints, policy, backoff, deadline_ms)
+            try:
+                return await self._transport().run(call, request)
+            except CoterieError as error:
+                if error.code != WrongCluster.code:
+                    raise
+                await self._compare_endpoints()
+                if is_repeated or not error.definite:
+                    raise
+                is_repeated = True
+
+    async def _compare_endpoints(self) -> None:
+        """Ask all endpoints for their cluster. Calls at the same time share the requests."""
+        transport = self._transport()
+        if self._comparison is None or self._comparison.done():
+            self._comparison = self._in_background(self._compare(transport))
+        await asyncio.wait({self._comparison})
+
+    async def _compare(self, transport: Transport) -> None:
+        results = await transport.send_all(self._endpoints.probes(self._clock()))
+        # No `await` from here on: everything is lost before a request goes to the new cluster.
+        if (why := self._endpoints.compare(results)) is None:
+            return
+        LOG.warning("%s", why)
+        for endpoint in results:
+            # A watch or a waiting request may still be open at a node of the old cluster.
+            transport.node_is_silent(endpoint, transport.loop.time())
+        for task in self._late:
+            task.cancel()
+        for renewer in list(self._leases):
+            if not renewer.is_stopped:
+                renewer.was_refused = True
+                renewer.lose(why)
+
+    def _lose_with_cluster(self, renewer: LeaseRenewer) -> None:
+        """End this lease if the cluster is replaced."""
+        self._leases.add(renewer)
 
     async def _long_poll(
         self,
@@ -526,14 +581,17 @@ class BaseClient:
     async def _outcome(self, request: Request) -> Response | None:
         """Return the response to an abandoned request that could wait, or None if it was refused.
 
-        Repeats the request until the outcome is known; the caller sets a time limit.
+        Repeats the request until the outcome is known or the cluster is replaced; the caller sets a time
+        limit.
         """
         assert request.body is not None
         # The same key without a wait. This settles a key whose request left the queue when we closed the
         # connection. If the request has an outcome or still waits, the key belongs to another body.
         probe = msgspec.structs.replace(request, body={**request.body, "wait": "0s"}, wait_ms=0)
         again = msgspec.structs.replace(request, wait_ms=0)
-        while True:
+        cluster = self._endpoints.cluster
+        replacements = cluster.replacements
+        while cluster.replacements == replacements:
             try:
                 return await self.call(probe, timeout_ms=self._timeout_ms)
             except IdempotencyKeyReused:
@@ -550,6 +608,7 @@ class BaseClient:
                     return None
                 # It still waits. It leaves the queue now, because the connection was closed.
                 continue
+        return None
 
     def _in_background(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine in a task; `close` waits for it."""
@@ -586,6 +645,7 @@ class BaseClient:
                 (self._own_transport, self._background, self._keepalives, self._closing)
             )
             self._own_transport, self._background, self._closing = None, set(), None
+            self._leases, self._comparison = weakref.WeakSet(), None
             self._keepalives = KeepaliveBatcher(self._send_keepalives)
             self._pid = os.getpid()
 

@@ -187,6 +187,7 @@ class BaseSession:
             lost_codes=SESSION_ENDED,
             on_state=self._on_state,
         )
+        self.client._lose_with_cluster(self._own_renewer)
         self.client._subscribe(self._id, self)
         self.client._keepalive_batcher().add(self._own_renewer)
         self._own_renewer.start()

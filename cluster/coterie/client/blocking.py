@@ -34,7 +34,7 @@ from coterie.client.core import (
     short_polls,
 )
 from coterie.durations import roughly
-from coterie.errors import CoterieError, Refused, Timeout
+from coterie.errors import CoterieError, Refused, Timeout, WrongCluster
 
 # Attempts have their own time limits, but resolving a name can take longer.
 OVERTIME_MS = 500
@@ -85,6 +85,32 @@ class BlockingClient:
                 return cast("Response", end.value)
 
     def _call(self, request: Request, timeout_ms: int) -> Response:
+        """Send a request to the known cluster, as `BaseClient.call` does."""
+        cluster = self._endpoints.cluster
+        replacements = cluster.replacements
+        if cluster.needs_comparison and not request.is_read:
+            self._compare_endpoints()
+        try:
+            return self._send(request, timeout_ms, replacements)
+        except CoterieError as error:
+            if error.code != WrongCluster.code or not error.definite:
+                raise
+        self._compare_endpoints()
+        return self._send(request, timeout_ms, replacements)
+
+    def _compare_endpoints(self) -> None:
+        probes = self._endpoints.probes(now_ms())
+        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        for probe in probes:
+            threading.Thread(target=self._attempt, args=(probe, ended), daemon=True).start()
+        results: dict[str, object] = {probe.endpoint: None for probe in probes}
+        with contextlib.suppress(Empty):
+            for probe in probes:
+                sent, result = ended.get(timeout=_left_s(probe.sent_ms + probe.timeout_ms))
+                results[sent.endpoint] = result
+        self._endpoints.compare(results)
+
+    def _send(self, request: Request, timeout_ms: int, replacements: int) -> Response:
         if (
             not request.may_overlap
             and not self._endpoints.has_answered
@@ -93,6 +119,7 @@ class BlockingClient:
             # Skip nodes that do not respond, before a request that is sent to one node only.
             with contextlib.suppress(CoterieError):
                 self._call(Request("GET", "/livez"), self._policy.connect_ms)
+        self._endpoints.cluster.check(request, replacements)
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)

@@ -10,6 +10,7 @@ import asyncio
 import base64
 import math
 import os
+import re
 import ssl
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
@@ -20,7 +21,7 @@ import msgspec
 from coterie import websocket
 from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEXT_LENGTH_MAX
 from coterie.client.authorization import authorization
-from coterie.client.core import ANSWER_BYTES_MAX, Broken, Request
+from coterie.client.core import ANSWER_BYTES_MAX, CLUSTER, Broken, Request
 from coterie.keepalive import keep_alive
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ IDLE_S: Final = 15.0
 # A node confirms a cancellation immediately. Otherwise, the connection may be dead.
 CONFIRMATION_S: Final = 1.0
 HEAD_BYTES_MAX: Final = 16 * 1024
+_CLUSTER_LINE: Final = re.compile(rf"\r\n{CLUSTER}: *([!-~]+)".encode(), re.IGNORECASE)
 
 Push: TypeAlias = tuple[str, dict[str, Any]]
 """Name and data."""
@@ -54,13 +56,17 @@ class Channel(asyncio.Protocol):
     """A channel. It accepts requests before it is open, and passes those that it cannot send to HTTP.
 
     Attributes:
+        cluster_id: the cluster of its node; before the handshake, the required one, or None.
         heard_at: loop time of the last message; 0 if there was none.
         opening: the task that connects.
         closed: completes when the socket is closed.
     """
 
-    def __init__(self, transport: Transport, endpoint: str, open_s: float) -> None:
+    def __init__(
+        self, transport: Transport, endpoint: str, cluster_id: str | None, open_s: float
+    ) -> None:
         self.endpoint = endpoint
+        self.cluster_id = cluster_id
         self.heard_at = 0.0
         self._transport = transport
         self._loop = loop = transport.loop
@@ -165,6 +171,8 @@ class Channel(asyncio.Protocol):
             url = urlsplit(self.endpoint)
             self._authorization = authorization(self._transport.token)
             fields = {"Host": url.netloc, **self._authorization}
+            if self.cluster_id is not None:
+                fields[CLUSTER] = self.cluster_id
             request = websocket.handshake(PATH, self._key, JSON, fields)
             tls = (self._transport.tls or _default_tls()) if url.scheme == "https" else None
             stream, _ = await self._loop.create_connection(
@@ -204,7 +212,9 @@ class Channel(asyncio.Protocol):
         """Read the response to the handshake, and return the data after it."""
         self._head += data
         head, end, rest = self._head.partition(b"\r\n\r\n")
-        if end and websocket.is_accepted(head, self._key):
+        # The responses on a channel do not name the cluster, so a node without one is asked over HTTP.
+        if end and websocket.is_accepted(head, self._key) and (line := _CLUSTER_LINE.search(head)):
+            self.cluster_id = line[1].decode()
             self._is_open = True
             self._timer.cancel()
             self._check_idle()
@@ -280,7 +290,7 @@ class Channel(asyncio.Protocol):
             elif isinstance(item.status, str):
                 pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
             elif (exchange := self._exchanges.pop(item.id, None)) is not None:
-                headers = {"Coterie-Index": str(item.index)}
+                headers = {CLUSTER: cast(str, self.cluster_id), "Coterie-Index": str(item.index)}
                 if item.headers:
                     headers |= {name.title(): value for name, value in item.headers.items()}
                 body = bytes(item.body)

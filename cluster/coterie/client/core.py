@@ -28,6 +28,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from coterie.client.known_cluster import KnownCluster
 from coterie.client.refusals import FAILURES, REFUSALS, Occupied, Withdrawn
 from coterie.errors import (
     ConnectionLost,
@@ -36,9 +37,11 @@ from coterie.errors import (
     Indefinite,
     Refused,
     Timeout,
+    WrongCluster,
 )
 
 KEY = "Idempotency-Key"
+CLUSTER = "Coterie-Cluster"
 FINAL = "~"
 # Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
 # 30 s.
@@ -52,6 +55,11 @@ ATTEMPT_MS_LEAST = 500
 # If all nodes are slow, more requests would make them slower.
 OVERDUE_MS_LEAST = 300
 OVERDUE_TIMES = 4
+# Endpoints have this time to name their cluster, or longer if responses are usually slow.
+COMPARISON_MS_LEAST = 500
+# Requests name sessions and grants in these members, or after these parts of their path.
+_BOUND_MEMBERS = ("session", "sessions", "token", "commands")
+_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
 _PROBLEM_WORDS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
 )
@@ -121,6 +129,12 @@ class Request(msgspec.Struct, frozen=True):
     def may_overlap(self) -> bool:
         """Whether it can be sent to several nodes at once."""
         return self.may_repeat and not self.wait_ms
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether it may name a session, a token or an id that the cluster has given out."""
+        in_body = self.body is not None and any(name in self.body for name in _BOUND_MEMBERS)
+        return in_body or any(part in self.path for part in _BOUND_PATHS)
 
 
 class ClientClosed(RuntimeError):
@@ -272,9 +286,10 @@ class Endpoints:
     Attributes:
         current: the current node.
         has_answered: the current node has responded since it became the current one.
+        cluster: the cluster of the nodes.
     """
 
-    __slots__ = ("_typical_ms", "_urls", "current", "has_answered")
+    __slots__ = ("_typical_ms", "_urls", "cluster", "current", "has_answered")
 
     def __init__(self, urls: Iterable[str]):
         self._urls = tuple(urls)
@@ -283,6 +298,7 @@ class Endpoints:
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
         self.current = self._urls[0]
+        self.cluster = KnownCluster(len(self._urls))
 
     def __len__(self) -> int:
         return len(self._urls)
@@ -318,6 +334,31 @@ class Endpoints:
         order = (*self._urls[at:], *self._urls[:at])
         return next((url for url in order if url not in asked), None)
 
+    def probes(self, now_ms: int) -> list[Send]:
+        """Return the requests for `compare`, to be sent at the same time."""
+        limit_ms = max(COMPARISON_MS_LEAST, self.overdue_ms)
+        # Most of these connections would never be used again.
+        headers = {"Connection": "close"}
+        return [
+            Send(url, "GET", "/livez", headers, None, limit_ms, limit_ms, now_ms, None)
+            for url in self._urls
+        ]
+
+    def compare(self, results: Mapping[str, object]) -> str | None:
+        """Compare the clusters of the nodes; see `KnownCluster.compare`.
+
+        Args:
+            results: by endpoint, the `RawResponse` to its probe, or an error.
+        """
+        ids = {
+            url: result[1].get(CLUSTER)
+            for url, result in results.items()
+            if isinstance(result, tuple) and result[0] == 200
+        }
+        for url in ids:
+            self.answered(url, set(self._urls) - ids.keys(), None)
+        return self.cluster.compare(ids)
+
 
 class Call:
     """One request, until there is a response or its deadline has passed."""
@@ -333,6 +374,8 @@ class Call:
         self._request = request
         self._body = None if request.body is None else msgspec.json.encode(request.body)
         self._endpoints = endpoints
+        # All attempts go to this cluster, even if the client continues with another one.
+        self._cluster_id: str | None = None
         self._policy = policy
         self._backoff = backoff
         self._deadline_ms = deadline_ms
@@ -361,6 +404,10 @@ class Call:
     ) -> Step:
         """Return the next step after an HTTP response."""
         del self._asked[sent.endpoint]
+        found = headers.get(CLUSTER)
+        is_known = self._endpoints.cluster.accepts(found)
+        if not is_known or (found is not None and self._cluster_id not in (None, found)):
+            return self._other_cluster(sent, found, body)
         if 200 <= status < 300:
             return self._succeeded(sent, status, headers, body, now_ms)
         problem = problem_in(body)
@@ -389,6 +436,17 @@ class Call:
             return self._again(sent, Definite(detail, code="unreachable"), 0, now_ms)
         error = Timeout(detail) if how == "late" else ConnectionLost(detail)
         return self._again(sent, error, 0, now_ms)
+
+    def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
+        """Fail after a response of another cluster, or a late one of a replaced cluster."""
+        self._endpoints.failed(sent.endpoint)
+        detail = f"{sent.endpoint} belongs to another cluster: {cluster_id}"
+        was_refused = (problem_in(body) or {}).get("code") == WrongCluster.code
+        if self._request.is_read or (was_refused and not self._open_ms and not self._asked):
+            return Failed(WrongCluster(detail))
+        return Failed(
+            Indefinite(f"{detail}; an attempt may have succeeded", code=WrongCluster.code)
+        )
 
     def _succeeded(
         self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
@@ -425,6 +483,9 @@ class Call:
             return Failed(self._final(self._error or late))
         self._attempts += 1
         headers = {"Accept": "application/json"}
+        self._cluster_id = self._cluster_id or self._endpoints.cluster.id
+        if self._cluster_id is not None:
+            headers[CLUSTER] = self._cluster_id
         if self._body is not None:
             headers["Content-Type"] = "application/json"
         if self._request.key is not None:

@@ -206,6 +206,7 @@ class Turn(Acquirable):
             lost_codes=TURN_ENDED,
             on_state=self._on_state,
         )
+        client._lose_with_cluster(self._own_renewer)
         self._own_renewer.start()
         self._raise_if_lost()
         return token

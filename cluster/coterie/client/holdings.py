@@ -164,8 +164,8 @@ class HeldBySession(Acquirable):
             try:
                 return self._grant_in((await client.call(request)).body)
             except (asyncio.CancelledError, Indefinite):
-                if self._renewer.is_stopped:
-                    # The session is closed, and a possible grant ends with it.
+                if self._renewer.is_stopped or self._renewer.was_refused:
+                    # The session has ended, and a possible grant ends with it.
                     _release_locally(local_locks)
                 else:
                     # Other tasks wait until the outcome of the request is known.

@@ -276,6 +276,7 @@ class Job(Attempt):
             lost_codes=RESERVATION_ENDED,
             on_state=on_state,
         )
+        client._lose_with_cluster(self._own_renewer)
 
     @property
     def _renewer(self) -> LeaseRenewer:

@@ -26,6 +26,7 @@ from coterie.errors import (
     Overloaded,
     ShuttingDown,
     Timeout,
+    WrongCluster,
 )
 
 FAILURES: dict[str, type[CoterieError]] = {
@@ -40,6 +41,7 @@ FAILURES: dict[str, type[CoterieError]] = {
         Overloaded,
         ShuttingDown,
         Timeout,
+        WrongCluster,
     )
 }
 

@@ -24,6 +24,7 @@ from coterie.client.authorization import authorization
 from coterie.client.channel import Channel, Push
 from coterie.client.core import (
     ANSWER_BYTES_MAX,
+    CLUSTER,
     Breakage,
     Broken,
     Call,
@@ -274,13 +275,15 @@ class Transport:
         if sent.method == "HEAD" or not sent.path.startswith(("/v1/", "/livez")):
             return None
         channels = self._channels[sent.endpoint]
+        cluster_id = sent.headers.get(CLUSTER)
         for channel in channels:
-            if channel.has_room(now):
+            if channel.has_room(now) and cluster_id in (channel.cluster_id, None):
                 return channel
         if not self._uses_channels or now < self._http_until.get(sent.endpoint, 0.0):
             return None
         # If it does not open, half of the time is left for HTTP.
-        new = Channel(self, sent.endpoint, min(sent.connect_ms, sent.timeout_ms / 2) / 1_000)
+        open_s = min(sent.connect_ms, sent.timeout_ms / 2) / 1_000
+        new = Channel(self, sent.endpoint, cluster_id, open_s)
         channels.append(new)
         new.closed.add_done_callback(lambda _: channels.remove(new))
         return new
@@ -306,6 +309,14 @@ class Transport:
         # aiohttp has the timer now: only it knows whether the request was sent.
         exchange.channel, exchange.due = None, math.inf
         exchange.task = self.loop.create_task(self._request(exchange, left_s))
+
+    async def send_all(self, requests: list[Send]) -> dict[str, object]:
+        """Send each request once over HTTP, at the same time; return the results by endpoint."""
+        exchanges = [Exchange(sent, self.loop.time()) for sent in requests]
+        await asyncio.gather(
+            *(self._request(each, each.sent.timeout_ms / 1_000) for each in exchanges)
+        )
+        return {each.sent.endpoint: each.result for each in exchanges}
 
     async def _request(self, exchange: Exchange, left_s: float) -> None:
         sent = exchange.sent

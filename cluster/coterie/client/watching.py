@@ -75,11 +75,19 @@ class EventStream:
         self._resyncs = 0
         self.is_over = False
         self._last: tuple[int, int] | None = None
+        # The last position in a replaced cluster, until it is reported.
+        self._lost_after: int | None = None
         self._rest = b""
         self._event = ""
         self._id: int | None = None
         self._data: list[str] = []
         self._size = 0
+
+    def restart(self) -> None:
+        """Continue in another cluster, with a `Resync`: its positions have another meaning."""
+        if self.after is not None:
+            self._lost_after = self.after
+        self.after = self._last = None
 
     def connected(self) -> None:
         """Discard the incomplete event of the last connection; the new one repeats it."""
@@ -143,7 +151,8 @@ class EventStream:
         if event == "open":
             if self.after is None:
                 self.after = int(fields["after"])
-            return None
+            lost_after, self._lost_after = self._lost_after, None
+            return None if lost_after is None else Resync(lost_after, self.after)
         if event == "resync":
             resync = msgspec.convert(
                 {"lost_after": fields["lost_after"], "resumes_after": fields["from"]}, Resync

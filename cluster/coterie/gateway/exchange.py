@@ -130,8 +130,9 @@ class UnknownRoute(NamedTuple):
         is_last = connection.is_at_end or context.is_draining
         response = rendering.of_problem(problem, self.cbor)
         self.site.nowhere(problem.status, 0.0)
-        index = context.node.applied_index
-        connection.respond(rendering.message(response, index, is_last=is_last), is_last=is_last)
+        node = context.node
+        data = rendering.message(response, node.cluster_id, node.applied_index, is_last=is_last)
+        connection.respond(data, is_last=is_last)
 
 
 class ApiHandler:
@@ -163,6 +164,8 @@ class ApiHandler:
         if reason := browsers.refusal(head, self.context.hosts):
             field = reason.partition(":")[0]
             return UnknownRoute(self, Problem("cross_site", reason, {"field": field}), cbor)
+        if problem := self.cluster_problem(head):
+            return UnknownRoute(self, problem, cbor)
         methods = self._router.find(path)
         service = methods.get("GET" if head.method == "HEAD" else head.method)
         if service is None:
@@ -199,7 +202,24 @@ class ApiHandler:
         field, colon, _ = detail.partition(":")
         problem = Problem(_CODES[status], detail, {"field": field} if colon else None)
         response = rendering.of_problem(problem, cbor=False)
-        return rendering.message(response, self.context.node.applied_index, is_last=True)
+        node = self.context.node
+        return rendering.message(response, node.cluster_id, node.applied_index, is_last=True)
+
+    def cluster_problem(self, head: RequestHead) -> Problem | None:
+        """Return why a request for a certain cluster is refused, or None.
+
+        A cached plan stays valid: a node never leaves its cluster.
+        """
+        wanted, own = head.field(b"coterie-cluster"), self.context.node.cluster_id
+        if wanted is None or wanted == own:
+            return None
+        if own is None:
+            # It may join another cluster while the request waits for a leader.
+            return Problem("not_ready", "this node belongs to no cluster yet; use another node")
+        return Problem(
+            "wrong_cluster",
+            f'Coterie-Cluster: this node belongs to cluster "{own}", not to "{wanted[:80]}"',
+        )
 
     def reply(self, exchange: ApiExchange, reply: Reply) -> None:
         """Respond with a reply of the node, after its round.
@@ -486,7 +506,12 @@ class ApiExchange:
         connection, plan = self.connection, self._plan
         is_last = connection.is_at_end or self._context.is_draining
         data = rendering.message(
-            response, index, cbor=plan.cbor, is_last=is_last, without_body=plan.without_body
+            response,
+            self._context.node.cluster_id,
+            index,
+            cbor=plan.cbor,
+            is_last=is_last,
+            without_body=plan.without_body,
         )
         connection.respond(data, is_last=is_last)
 
@@ -566,19 +591,20 @@ class ApiExchange:
 
     async def _back_up(self) -> None:
         """Send a backup, at the speed of the client."""
-        context, connection = self._context, self.connection
+        context, node, connection = self._context, self._context.node, self.connection
         try:
             await wait_for_reply(self._plan.service.when_current, context.loop)
             self._begin_wait()
+            head = rendering.stream_head(node.cluster_id, node.applied_index, _BYTES)
             if self._plan.without_body:
-                self._end(rendering.stream_head(context.node.applied_index, _BYTES))
+                self._end(head)
                 return
-            backup = context.node.backup()
+            backup = node.backup()
         except Exception as error:  # noqa: BLE001 - as above
             self._finish(self._plan.service.refusal(error, cbor=False))
             return
         try:
-            await connection.write(rendering.stream_head(context.node.applied_index, _BYTES))
+            await connection.write(head)
             await send_backup(backup, connection, context.loop)
             self._end(b"")
         except (BackupInvalid, ConnectionError) as error:
@@ -595,7 +621,8 @@ class ApiExchange:
         Raises:
             ConnectionError: the client has disconnected.
         """
-        await self.connection.write(rendering.stream_head(self._context.node.applied_index))
+        node = self._context.node
+        await self.connection.write(rendering.stream_head(node.cluster_id, node.applied_index))
         if not self._plan.without_body:
             async for data in events:
                 await self.connection.write(data)

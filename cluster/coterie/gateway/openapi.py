@@ -261,7 +261,7 @@ def _problem_name(code: str) -> str:
 
 
 def _headers(route: Route) -> dict[str, Any]:
-    headers = {"Coterie-Index": _INDEX}
+    headers = {"Coterie-Cluster": _CLUSTER, "Coterie-Index": _INDEX}
     if isinstance(route, Write) and _gives_token(route.answer):
         headers["Coterie-Token"] = _header("the fencing token given")
     if isinstance(route, Write) and 201 in (route.status, *route.also):
@@ -287,7 +287,7 @@ def _gives_token(answer: type[msgspec.Struct] | None) -> bool:
 
 
 def _problem_headers(codes: list[str]) -> dict[str, Any]:
-    headers = {"Coterie-Index": _INDEX}
+    headers = {"Coterie-Cluster": _CLUSTER, "Coterie-Index": _INDEX}
     if any(KINDS[code].retry_after_s is not None for code in codes):
         headers["Retry-After"] = _header("seconds to wait before the next attempt")
     if any(KINDS[code].status == HTTPStatus.UNAUTHORIZED for code in codes):
@@ -310,7 +310,9 @@ _DESCRIPTION: Final = (
     "stable, `definite` means that the operation certainly did not happen, `retryable` that it may "
     "succeed later. A write with an `Idempotency-Key` takes effect once, even if it is repeated at other "
     "nodes; a refused write is tried again with each repeat. Tokens are fencing tokens, which always "
-    "increase in the whole cluster. The WebSocket `/v1/channel` carries the same operations; see "
+    "increase in the whole cluster. Any request may have the header `Coterie-Cluster` of an earlier "
+    "response: a node of another cluster then refuses it with 409 `wrong_cluster`, and a node without a "
+    "cluster with 503 `not_ready`. The WebSocket `/v1/channel` carries the same operations; see "
     "the page Channel protocol of the documentation."
 )
 
@@ -326,6 +328,7 @@ _TAGS: Final[Mapping[str, str]] = {
     "health": "Health checks, metrics and documentation.",
 }
 
+_CLUSTER: Final = _header("id of the cluster; missing if the node belongs to none yet", "string")
 _INDEX: Final = {
     "description": "log position that the response reflects",
     "required": True,

@@ -11,6 +11,7 @@ from coterie.gateway import replies
 from coterie.gateway.replies import Problem, Response
 from coterie.http.dates import date
 
+CLUSTER_HEADER: Final = "Coterie-Cluster"
 INDEX_HEADER: Final = "Coterie-Index"
 TOKEN_HEADER: Final = "Coterie-Token"  # noqa: S105 - a fencing token
 STALE_HEADER: Final = "Coterie-Stale-Ms"
@@ -27,14 +28,16 @@ def of_problem(problem: Problem, cbor: bool) -> Response:
     return Response(problem.status, raw=(document, content_type), fields=fields)
 
 
-def stream_head(index: int, content_type: str = "text/event-stream; charset=utf-8") -> bytes:
+def stream_head(
+    cluster_id: str | None, index: int, content_type: str = "text/event-stream; charset=utf-8"
+) -> bytes:
     """Return the head of a stream, by default of events, that starts at a log position.
 
     The end of the connection is the end of the stream, because some proxies support only HTTP/1.0.
     """
     # Without this header, some proxies buffer responses and delay events.
     rest = b"X-Accel-Buffering: no\r\nConnection: close\r\n\r\n"
-    return b"%b%d\r\n%b" % (_start(200, content_type, date()), index, rest)
+    return b"%b%d\r\n%b" % (_start(200, content_type, cluster_id, date()), index, rest)
 
 
 def server_timing(start: float, ends: Mapping[str, float]) -> tuple[str, str]:
@@ -53,6 +56,7 @@ def server_timing(start: float, ends: Mapping[str, float]) -> tuple[str, str]:
 
 def message(
     response: Response,
+    cluster_id: str | None,
     index: int,
     *,
     cbor: bool = False,
@@ -84,7 +88,7 @@ def message(
         lines += f"Location: {response.location}\r\n".encode()
     if is_last:
         lines += b"Connection: close\r\n"
-    start = _start(status, content_type, date())
+    start = _start(status, content_type, cluster_id, date())
     if status == _NO_CONTENT:
         return b"%b%d\r\n%b\r\n" % (start, index, lines)
     sent = b"" if without_body else body
@@ -92,7 +96,7 @@ def message(
 
 
 @lru_cache(maxsize=64)
-def _start(status: int, content_type: str | None, now: str) -> bytes:
+def _start(status: int, content_type: str | None, cluster_id: str | None, now: str) -> bytes:
     """Return the head up to the log position. It is the same for many responses of one second."""
     lines = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}",
@@ -102,6 +106,7 @@ def _start(status: int, content_type: str | None, now: str) -> bytes:
         "Cache-Control: no-store",
         "X-Content-Type-Options: nosniff",
         f"Date: {now}",
+        *(() if cluster_id is None else (f"{CLUSTER_HEADER}: {cluster_id}",)),
         f"{INDEX_HEADER}: ",
     )
     return "\r\n".join(lines).encode()

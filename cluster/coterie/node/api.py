@@ -30,6 +30,10 @@ class NodeApi(Protocol):
         """Event counters since the start."""
 
     @property
+    def cluster_id(self) -> str | None:
+        """Id of the cluster; None while this node belongs to none. Once set, it never changes."""
+
+    @property
     def applied_index(self) -> int:
         """Log position that the local state reflects."""
 

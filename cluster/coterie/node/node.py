@@ -542,9 +542,15 @@ class Node:
                 for node in sorted([here, *peers], key=lambda node: node.id)
             ),
             level=self.machine.level,
-            cluster_id=None if engine.members is None else engine.members.cluster_id,
+            cluster_id=self.cluster_id,
             memory=self._memory,
         )
+
+    @property
+    def cluster_id(self) -> str | None:
+        """See `NodeApi`."""
+        members = self.engine.members
+        return None if members is None else members.cluster_id
 
     @property
     def has_other_voters(self) -> bool:

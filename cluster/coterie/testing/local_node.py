@@ -207,6 +207,10 @@ class LocalNode:
         return self._time_ms
 
     @property
+    def cluster_id(self) -> str | None:
+        return self.members.cluster_id
+
+    @property
     def applied_index(self) -> int:
         return self._index
 
@@ -248,7 +252,7 @@ class LocalNode:
             why_not_ready=why,
             stale_ms=0 if self.leader is not None else 1234,
             nodes=(here,),
-            cluster_id=self.members.cluster_id,
+            cluster_id=self.cluster_id,
             level=self.machine.level,
         )
 

@@ -292,7 +292,8 @@ class SyncClient(ClientMixin):
                 comment every 5 s.
 
         Yields:
-            `Event`, or `Resync` if events were lost: then read the current state again.
+            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
+            again.
 
         Raises:
             Refused: the request is invalid.

@@ -16,6 +16,7 @@ from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.messages import Headers, Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import ApiHandler, RoutePlan, UnknownRoute
+from coterie.gateway.rendering import CLUSTER_HEADER
 from coterie.gateway.replies import Problem
 from coterie.gateway.requests import bad_request
 from coterie.gateway.routes import Stream
@@ -72,9 +73,13 @@ class ChannelHandler:
             )
         elif self._context.is_draining:
             problem = Problem("shutting_down", "this node is shutting down; use another node")
+        elif refused := self.site.cluster_problem(head):
+            problem = refused
         else:
+            cluster_id = self._context.node.cluster_id
+            more = {} if cluster_id is None else {CLUSTER_HEADER: cluster_id}
             try:
-                response, chosen = websocket.accept(head.fields, (JSON, CBOR))
+                response, chosen = websocket.accept(head.fields, (JSON, CBOR), more)
                 return ChannelPlan(self, response, head.field(b"authorization"), chosen == CBOR)
             except ValueError as error:
                 problem = bad_request(*str(error).split(": ", 1))
