@@ -21,12 +21,32 @@ groups:
             coterie_peer_connected and `coterie status`.
 
       - alert: CoterieNoneMoreMayFail
-        expr: >-
-          sum by (job) (coterie_ready or 0 * up{job="coterie"}) <= count by (job) (up{job="coterie"}) / 2 + 0.5
+        # A cluster of one node is meant to be like this.
+        expr: max by (job) (coterie_failures_tolerated) == 0 and max by (job) (coterie_members) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Only {{ $value }} nodes of {{ $labels.job }} are ready; it cannot lose another one.
+          summary: "{{ $labels.job }} tolerates no further failure of a voter."
+          description: >-
+            `coterie status` shows why. Repair the failed voters. If there are fewer than three, promote
+            learners or add nodes.
+
+      - alert: CoterieSeveralClusters
+        expr: count by (job) (count by (job, cluster_id) (coterie_info{cluster_id!=""})) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The nodes of {{ $labels.job }} belong to {{ $value }} different clusters.
+          description: Each can grant the same lock. Run `coterie status` with the endpoints of all nodes.
+
+      - alert: CoterieBackupMissing
+        # Nodes forget their last backup when they restart; Prometheus does not.
+        expr: time() - max by (job) (max_over_time(coterie_last_backup_timestamp_seconds[1d])) > 86400
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had no complete backup for more than a day, or never had one."
+          description: Check the job that runs `coterie backup`.
 
       - alert: CoterieNodeDown
         expr: up{job="coterie"} == 0
@@ -70,11 +90,18 @@ groups:
             serve requests: restart it, and replace it if it differs again.
 
       - alert: CoterieCertificateExpires
-        expr: coterie_tls_certificate_expires_seconds - time() < 14 * 86400
+        expr: coterie_tls_certificate_expires_seconds - time() > 0 < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: >-
-            The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within 14 days, or has expired.
+            The certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within 14 days.
+          description: Replace the files; running nodes load them.
+
+      - alert: CoterieCertificateExpired
+        expr: coterie_tls_certificate_expires_seconds <= time()
+        labels: {severity: critical}
+        annotations:
+          summary: The certificate in {{ $labels.setting }} of {{ $labels.instance }} has expired.
           description: >-
             Without valid certificates, the nodes cannot connect to each other, and clients cannot connect to the
             nodes. Replace the files; running nodes load them.

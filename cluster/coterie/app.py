@@ -230,8 +230,16 @@ async def _serve(config: Config, disk: OsDisk) -> int:
             if not driver.node.has_two_states:
                 collector.collect_old(driver.node.machine.counts().objects)
 
+        def note_expired() -> None:
+            driver.node.expired_certificates = tuple(
+                each.expiring
+                for each in certificates.values()
+                if each.expires_s <= wall_ms() / 1_000
+            )
+
         apart: set[str] = set()
         await asyncio.gather(
+            _repeat(1.0, note_expired, stopping),
             _repeat(
                 CLOCKS_S, lambda: log_skews(driver.node.wall_clock.skews_ms(), apart), stopping
             ),

@@ -72,6 +72,12 @@ class TestVerdicts:
         [
             ({"nodes": [node("n2", state="unreachable")]}, {}, "n2 is unreachable"),
             ({"nodes": [node("n2", connected=False)]}, {}, "n2 is follower"),
+            ({"voters": ["n1"], "failures_tolerated": 0}, {}, "the cluster tolerates no failure"),
+            (
+                {"nodes": [node("n2", expired_certificates=["tls_ca"])]},
+                {},
+                "the certificate in tls_ca of n2 has expired",
+            ),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (
                 {"nodes": [node("n2", state="unreachable", http="http://a:1")]},
@@ -119,6 +125,28 @@ class TestCommand:
         assert lines[0] == "cluster c: healthy, leader n1, term 3, commit 5 (source: n1)"
         assert lines[1].split()[:3] == ["NODE", "STATE", "HTTP"]
         assert lines[2].split() == ["n1", "leader", "http://n1", "5", "0", "3ms", "1"]
+
+    async def test_one_node_is_healthy_and_tolerates_no_failure(self) -> None:
+        async with SmallServer() as server:
+            nodes = [node("n1", state="leader", member="voter")]
+            server.cluster = view(nodes=nodes, cluster_id="c1", voters=["n1"], failures_tolerated=0)
+            code, out, _ = await finish("status", "--endpoints", server.endpoint)
+        assert code == 0
+        assert out.splitlines()[-2:] == [
+            "1 voter, tolerates no failure; cluster id c1",
+            "last backup: none since the nodes started",
+        ]
+
+    async def test_two_clusters_are_an_error(self) -> None:
+        """Also for the doctor. Each of them is healthy."""
+        async with SmallServer() as one, SmallServer() as two:
+            one.cluster, two.cluster = view(cluster_id="c1"), view("n2", cluster_id="c2")
+            found = f"c1 at n1 http://{one.endpoint}; c2 at n2 http://{two.endpoint}"
+            for command, wanted in (("status", 4), ("doctor", 1)):
+                code, out, _ = await finish(
+                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                )
+                assert (code, found in out, "stop the nodes" in out) == (wanted, True, True), out
 
     async def test_global_options_before_the_command(self) -> None:
         """They override the environment; options after the command override them."""

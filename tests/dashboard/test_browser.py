@@ -308,6 +308,7 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
 
         cluster.kill("n3")
         await expect(banner).to_contain_text("n3 is unreachable")
+        await expect(banner).to_contain_text("No further voter may fail")
         await expect(banner).to_contain_text("Serving, degraded")
         cluster.kill("n2")
         await expect(banner).to_contain_text("Not serving")

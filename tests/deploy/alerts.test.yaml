@@ -19,7 +19,6 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="CoterieWithoutLeader"}', value: 1}
-          - {labels: '{alertname="CoterieNoneMoreMayFail"}', value: 1}
           - {labels: '{alertname="CoterieNodeDown"}', value: 3}
 
   - name: Prometheus finds no nodes
@@ -40,6 +39,8 @@ tests:
       - {series: 'coterie_raft_is_leader{job="coterie", instance="n2"}', values: "0x40"}
       - {series: 'coterie_ready{job="coterie", instance="n1"}', values: "1x40"}
       - {series: 'coterie_ready{job="coterie", instance="n2"}', values: "1x40"}
+      - {series: 'coterie_failures_tolerated{job="coterie", instance="n1"}', values: "0x40"}
+      - {series: 'coterie_members{job="coterie", instance="n1"}', values: "3x40"}
       - {series: 'coterie_memory_ratio{job="coterie", instance="n1"}', values: "0.75x40"}
       - {series: 'coterie_memory_ratio{job="coterie", instance="n2"}', values: "0.6x40"}
       - {series: 'coterie_disk_free_bytes{job="coterie", instance="n1"}', values: "1e9x40"}
@@ -57,3 +58,58 @@ tests:
           - {labels: '{alertname="CoterieMemoryAlmostFull"}', value: 1}
           - {labels: '{alertname="CoterieDiskAlmostFull"}', value: 1}
           - {labels: '{alertname="CoterieDiskSlow"}', value: 1}
+
+  - name: one voter and two learners, beside a cluster of one node
+    interval: 15s
+    input_series:
+      - {series: 'up{job="coterie", instance="n1"}', values: "1x10"}
+      - {series: 'coterie_raft_is_leader{job="coterie", instance="n1"}', values: "1x10"}
+      - {series: 'coterie_failures_tolerated{job="coterie", instance="n1"}', values: "0x10"}
+      - {series: 'coterie_members{job="coterie", instance="n1"}', values: "3x10"}
+      - {series: 'coterie_failures_tolerated{job="single", instance="n1"}', values: "0x10"}
+      - {series: 'coterie_members{job="single", instance="n1"}', values: "1x10"}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: &firing_by_job 'count by (alertname, job) (ALERTS{alertstate="firing", alertname!="CoterieWithoutLeader"})'
+        exp_samples: [{labels: '{alertname="CoterieNoneMoreMayFail", job="coterie"}', value: 1}]
+
+  - name: two clusters in one job; a node without a cluster is not a second one
+    interval: 15s
+    input_series:
+      - {series: 'coterie_info{job="split", instance="n1", cluster_id="a"}', values: "1x10"}
+      - {series: 'coterie_info{job="split", instance="n2", cluster_id="b"}', values: "1x10"}
+      - {series: 'coterie_info{job="whole", instance="n1", cluster_id="a"}', values: "1x10"}
+      - {series: 'coterie_info{job="whole", instance="n2", cluster_id="a"}', values: "1x10"}
+      - {series: 'coterie_info{job="whole", instance="n3"}', values: "1x10"}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: *firing_by_job
+        exp_samples: [{labels: '{alertname="CoterieSeveralClusters", job="split"}', value: 1}]
+
+  - name: no backup at all, and one backup after 5 hours, before a restart of all nodes
+    interval: 5m
+    input_series:
+      - {series: 'coterie_last_backup_timestamp_seconds{job="never", instance="n1"}', values: "0x400"}
+      - {series: 'coterie_last_backup_timestamp_seconds{job="once", instance="n1"}', values: "0x59 18000 0x340"}
+      - {series: 'coterie_last_backup_timestamp_seconds{job="once", instance="n2"}', values: "0x400"}
+    promql_expr_test:
+      - eval_time: 32h
+        expr: *firing_by_job
+        exp_samples:
+          - {labels: '{alertname="CoterieBackupMissing", job="never"}', value: 1}
+          - {labels: '{alertname="CoterieBackupMissing", job="once"}', value: 1}
+      - eval_time: 28h
+        expr: *firing_by_job
+        exp_samples: [{labels: '{alertname="CoterieBackupMissing", job="never"}', value: 1}]
+
+  - name: a certificate expires
+    interval: 1m
+    input_series:
+      - {series: 'coterie_tls_certificate_expires_seconds{job="coterie", instance="n1"}', values: "150x10"}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: *firing_by_job
+        exp_samples: [{labels: '{alertname="CoterieCertificateExpires", job="coterie"}', value: 1}]
+      - eval_time: 3m
+        expr: *firing_by_job
+        exp_samples: [{labels: '{alertname="CoterieCertificateExpired", job="coterie"}', value: 1}]

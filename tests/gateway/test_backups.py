@@ -54,9 +54,12 @@ async def test_a_client_that_disconnects_ends_its_backup(
     assert (await api.get("/v1/cluster")).status == 200
     refused = await api.get("/v1/cluster/backup")
     assert (refused.status, refused.code) == (503, "overloaded")
+    assert api.node.status().nodes[0].backup_at_ms is None
     writing.transport.abort()
 
     async def is_free() -> bool:
+        assert api.node.status().nodes[0].backup_at_ms is None
         return (await api.get("/v1/cluster/backup")).status == 200
 
     await until(is_free)
+    assert api.node.status().nodes[0].backup_at_ms is not None

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from coterie import errors
 from coterie.api.levels import LEVEL
 from coterie.wire.members import Member
-from tests.gateway.conftest import Api
+from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.solo_node import SoloNode
 
 
 async def test_show_the_cluster(api: Api) -> None:
@@ -28,6 +31,8 @@ async def test_show_the_cluster(api: Api) -> None:
         "ready": True,
         "why_not_ready": None,
         "level": LEVEL,
+        "voters": ["n1"],
+        "failures_tolerated": 0,
         "nodes": [
             {
                 "id": "n1",
@@ -49,6 +54,7 @@ async def test_show_the_cluster(api: Api) -> None:
                 "storage": None,
                 "backup_at_ms": None,
                 "access": None,
+                "expired_certificates": [],
             }
         ],
     }
@@ -124,3 +130,20 @@ async def test_an_invalid_member_is_refused(
     assert (got.status, got.body["field"], detail in got.body["detail"]) == (400, field, True)
     got = await api.post("/v1/cluster/members/n1/replace", {"by": "n4"})
     assert (got.status, got.body["field"]) == (400, "address")
+
+
+async def test_metrics_of_the_cluster(make_api: MakeApi, solo: Callable[[], SoloNode]) -> None:
+    api = await make_api(solo().node)
+    syncs = api.node.counters.syncs
+    api.node.counters.count_sync(0.015)
+    assert {
+        f'coterie_info{{cluster="solo",cluster_id="{api.node.cluster_id}",version="{api.node.settings.version}"}} 1.0',
+        "coterie_members 1.0",
+        "coterie_voters 1.0",
+        "coterie_failures_tolerated 0.0",
+        "coterie_last_backup_timestamp_seconds 0.0",
+        f'coterie_disk_sync_seconds_bucket{{le="0.01"}} {syncs}.0',
+        f'coterie_disk_sync_seconds_bucket{{le="0.02"}} {syncs + 1}.0',
+        f"coterie_disk_sync_seconds_count {syncs + 1}.0",
+        "coterie_disk_sync_seconds_sum 0.015",
+    } <= set((await api.get("/metrics")).body.splitlines())

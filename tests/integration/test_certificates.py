@@ -14,6 +14,7 @@ import trustme
 
 from jepsen.ports import claimed_ports
 from jepsen.progress import until
+from tests.cli.running import finish
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.history import Load
 
@@ -120,6 +121,8 @@ async def test_replace_expired_certificates_without_a_restart(cluster: Certified
 
         await until(has_warned, f"{name} logs that its certificate has expired")
         assert (await cluster.see(name)).leader is None
+    _, out, _ = await finish("status", "--endpoints", cluster.members["n1"].url)
+    assert "the certificate in tls_cert or tls_ca of n1 has expired" in out
     for name in NAMES:
         cluster.certify(name, cluster.new)
         cluster.signal(name, signal.SIGHUP)

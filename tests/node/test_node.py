@@ -1301,6 +1301,34 @@ def test_the_status_lists_all_members_and_their_reachability(make: Make) -> None
     assert lost.last_heard_ms is not None and lost.last_heard_ms >= 1_500
 
 
+def test_only_working_voters_count_for_the_tolerated_failures(make: Make) -> None:
+    nodes = make(5)
+    nodes.elect("a")
+
+    def tolerated() -> set[int]:
+        nodes.run(2.0)
+        return {nodes[name].status().failures_tolerated for name in nodes.running}
+
+    assert tolerated() == {2}
+    nodes.crash("e")
+    assert tolerated() == {1}
+    for number, (name, left) in enumerate([("d", 0), ("e", 1), ("c", 0), ("b", 0)]):
+        done = Ask("a")
+        nodes["a"].change_members(MembersRequest(number, "demote", name), done.take)
+        nodes.answer(done)
+        assert tolerated() == {left}
+
+
+def test_a_node_reports_the_expired_certificates_of_its_peers(make: Make) -> None:
+    nodes = make()
+    nodes.elect("a")
+    nodes["c"].expired_certificates = ("tls_cert",)
+    nodes.run(0.6)
+    for name in "ac":
+        found = [node.expired_certificates for node in nodes[name].status().nodes]
+        assert found == [(), (), ("tls_cert",)]
+
+
 def test_a_node_is_not_ready_without_a_leader_or_while_it_drains(make: Make) -> None:
     """The status contains the reason."""
     nodes = make()

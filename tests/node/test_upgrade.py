@@ -240,6 +240,7 @@ def test_a_diverged_node_stops_serving(make: Make, monkeypatch: pytest.MonkeyPat
     assert (status.ready, status.stale_ms) == (False, None)
     for name in "abc":
         assert [node.diverged for node in nodes[name].status().nodes] == [True, False, False]
+        assert nodes[name].status().failures_tolerated == 0
     # It cannot become the leader, even if the other nodes have none.
     nodes.crash("b")
     nodes.run(5.0)

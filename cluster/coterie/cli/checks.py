@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from coterie.cli.status import best_of, judge, role_of
+from coterie.cli.status import KEEP_ONE_CLUSTER, best_of, judge, role_of, several_clusters
 from coterie.client.responses import ClusterState
 from coterie.node.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.node.clock import SKEW_MS_MAX, monotonic
@@ -176,6 +176,8 @@ def cluster_health(
         failures: errors of the other endpoints.
         config: settings of this node, if it is checked as well.
     """
+    if conflict := several_clusters(states):
+        return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
     best = best_of(list(states.values()))
     findings = []
     _, reasons = judge(best, dict(failures))
@@ -186,6 +188,10 @@ def cluster_health(
             cure = "set access = true, and restart it"
         elif "has lost its data" in reason:
             cure = "or restore its data folder, if its disk still exists"
+        elif "has expired: new" in reason:
+            cure = "replace the files; running nodes load them within 30 s"
+        elif "tolerates no failure" in reason:
+            cure = "coterie members shows the role of each node"
         else:
             cure = "start the nodes that are down, and check their logs"
         findings.append(Finding("cluster", "wrong", reason, cure))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import click
 import msgspec
@@ -22,13 +22,19 @@ from coterie.cli.options import (
 )
 from coterie.cli.rendering import FORMATS, table
 from coterie.client.core import Policy
+from coterie.client.known_cluster import conflict_of
 from coterie.client.responses import ClusterState, NodeState
 from coterie.durations import roughly
 from coterie.errors import CoterieError
+from coterie.node.clock import wall_ms
 
 POLL_S = 0.2
 HEALTHY, DEGRADED, UNAVAILABLE = 0, 1, 4
 VERDICTS = {HEALTHY: "healthy", DEGRADED: "degraded", UNAVAILABLE: "unavailable"}
+KEEP_ONE_CLUSTER = (
+    "each can grant the same lock: find the cluster with your data (coterie status --endpoints URL), and "
+    "stop the nodes of the others, or correct the endpoints"
+)
 
 EPILOG = """
 \b
@@ -38,7 +44,7 @@ Examples:
   coterie status --endpoints 10.0.0.1:7101 -o json | jq -r .leader
 
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 4 unavailable (no leader,
-or no node responds).
+no node responds, or the endpoints belong to different clusters).
 """
 
 
@@ -62,6 +68,8 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         behind = [f"{state.node} is not ready" for state in states.values() if state.ready is False]
         if verdict == HEALTHY and behind:
             verdict, reasons = DEGRADED, behind
+        if conflict := several_clusters(states):
+            best, verdict, reasons = None, UNAVAILABLE, [conflict, KEEP_ONE_CLUSTER]
         if verdict == HEALTHY or time.monotonic() >= end_s:
             break
         time.sleep(POLL_S)
@@ -70,6 +78,11 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     leader = best.leader if best else None
     rendering.echo(output, view, name=leader, text=_as_table(best, verdict, reasons))
     exit_with(verdict)
+
+
+def several_clusters(states: Mapping[str, ClusterState]) -> str | None:
+    """Describe which node has which cluster id, if there are several ids."""
+    return conflict_of((f"{state.node} {url}", state.cluster_id) for url, state in states.items())
 
 
 def best_of(states: list[ClusterState]) -> ClusterState | None:
@@ -146,6 +159,16 @@ def judge(best: ClusterState | None, failures: dict[str, str]) -> tuple[int, lis
             for node in best.nodes
             if node.access is False
         )
+    reasons.extend(
+        f"the certificate in {setting} of {node.id} has expired: new connections fail"
+        for node in best.nodes
+        for setting in node.expired_certificates
+    )
+    if best.failures_tolerated == 0 and best.voters and len(best.nodes) > 1:
+        reasons.append(
+            f"the cluster tolerates no failure of a voter ({', '.join(best.voters)}): repair failed "
+            "voters, or have at least three (coterie members promote, coterie members add)"
+        )
     if best.leader is None:
         return UNAVAILABLE, reasons
     return (DEGRADED if reasons else HEALTHY), reasons
@@ -208,8 +231,23 @@ def _as_table(best: ClusterState | None, verdict: int, reasons: list[str]) -> st
             for node in best.nodes
         ]
         head = ("NODE", "STATE", "HTTP", "APPLIED", "LAG", "HEARD", "VERSION")
-        lines.append(table(head, rows))
+        lines += [table(head, rows), *_summary(best)]
     else:
         lines.append(VERDICTS[verdict])
     lines.extend(f"! {reason}" for reason in reasons)
     return "\n".join(lines)
+
+
+def _summary(best: ClusterState) -> list[str]:
+    """Return lines about the voters and the last backup; none if the node does not know them."""
+    voters, tolerated = len(best.voters), best.failures_tolerated or 0
+    if not voters:
+        return []
+    backup = "none since the nodes started"
+    if at_ms := max(node.backup_at_ms or 0 for node in best.nodes):
+        backup = f"{roughly(max(0, wall_ms() - at_ms))} ago"
+    failures = f"{tolerated} failures" if tolerated > 1 else f"{tolerated or 'no'} failure"
+    return [
+        f"{voters} voter{'s' * (voters > 1)}, tolerates {failures}; cluster id {best.cluster_id}",
+        f"last backup: {backup}",
+    ]

@@ -97,6 +97,8 @@ class NodeState(msgspec.Struct, frozen=True):
     member: str | None = None
     replaces: str | None = None
     access: bool | None = None
+    backup_at_ms: int | None = None
+    expired_certificates: list[str] = []
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -113,3 +115,5 @@ class ClusterState(msgspec.Struct, frozen=True):
     ready: bool | None = None
     level: int | None = None
     cluster_id: str | None = None
+    voters: list[str] = []
+    failures_tolerated: int | None = None

@@ -16,6 +16,7 @@ export function troubleOf(node) {
   if (node.member === "lost") return "has lost its data";
   if (node.state === "unreachable") return "is unreachable";
   if (node.diverged) return "has a different state";
+  if (node.expired_certificates.length) return "has an expired certificate";
   if (node.lag > LAG_MAX) return `is ${number(node.lag)} entries behind`;
   if ((node.memory ?? 0) > MEMORY_MAX) return "is low on memory";
   if (node.storage && node.storage.disk_free_bytes < DISK_FREE_MIN) return "is low on disk space";
@@ -26,6 +27,8 @@ export function troubleOf(node) {
 export function statusLine(cluster) {
   const up = cluster.nodes.filter((node) => node.state !== "unreachable");
   const troubles = cluster.nodes.filter(troubleOf).map((node) => `${node.id} ${troubleOf(node)}`);
+  if (cluster.ready && !cluster.failures_tolerated && cluster.nodes.length > 1)
+    troubles.push("No further voter may fail");
   const versions = [...new Set(up.map((node) => node.version).filter(Boolean))];
   const free = up.flatMap((node) => node.storage?.disk_free_bytes ?? []);
   const memory = up.flatMap((node) => node.memory ?? []);

@@ -21,6 +21,7 @@ async def send_backup(
     try:
         while data := await _read(backup, loop):
             await connection.write(data)
+        backup.on_sent()
     finally:
         try:
             backup.kill()

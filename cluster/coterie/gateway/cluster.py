@@ -59,9 +59,9 @@ class NodeView(msgspec.Struct, frozen=True):
     member that came back without its data) or none. `address` is that for its peers. `replaces` is the
     node that is removed when this one is a voter.
 
-    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last backup since
-    its process started, in milliseconds since 1970. `access`: it requires access tokens.
-    These and `storage` are as last reported.
+    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
+    backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
+    `expired_certificates` names their settings. These and `storage` are as last reported.
     """
 
     id: str
@@ -83,6 +83,7 @@ class NodeView(msgspec.Struct, frozen=True):
     storage: Storage | None
     backup_at_ms: int | None
     access: bool | None
+    expired_certificates: list[str]
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -90,7 +91,8 @@ class ClusterView(msgspec.Struct, frozen=True):
 
     Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the
     cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
-    to no cluster yet.
+    to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
+    unreachable, lost or diverged have failed already.
     """
 
     cluster: str
@@ -105,6 +107,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     ready: bool
     why_not_ready: str | None
     level: int
+    voters: list[str]
+    failures_tolerated: int
     nodes: list[NodeView]
 
 

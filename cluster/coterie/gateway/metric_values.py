@@ -15,6 +15,7 @@ from coterie.http.limits import BUFFERS, Limits
 from coterie.node import storage
 from coterie.node.api import NodeApi
 from coterie.node.certificates import Certificates
+from coterie.node.settings import SYNC_BOUNDS_S
 from coterie.replication.engine import Engine
 from coterie.telemetry.metrics import MetricValue
 
@@ -22,6 +23,20 @@ from coterie.telemetry.metrics import MetricValue
 def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
     """Yield the metrics of the node, its peers and the replicated state."""
     status = node.status()
+    version = next(each.version for each in status.nodes if each.id == status.node)
+    labels = {"cluster": status.cluster, "cluster_id": status.cluster_id or "", "version": version}
+    yield MetricValue("coterie_info", "The cluster and the version of this node.", 1, labels)
+    members = sum(each.member != "none" for each in status.nodes)
+    yield MetricValue("coterie_members", "Voters and learners.", members)
+    yield MetricValue("coterie_voters", "Members that count in majorities.", len(status.voters))
+    yield MetricValue(
+        "coterie_failures_tolerated", "How many more voters may fail.", status.failures_tolerated
+    )
+    yield MetricValue(
+        "coterie_last_backup_timestamp_seconds",
+        "Start of the last complete backup of any node since it started; 0 if there was none.",
+        max(each.backup_at_ms or 0 for each in status.nodes) / 1000,
+    )
     yield MetricValue("coterie_raft_term", "Term of this node.", status.term)
     yield MetricValue(
         "coterie_raft_commit_index",
@@ -73,12 +88,16 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
     yield MetricValue(
         "coterie_requests_parked", "Requests that wait, for example for a lock.", node.parked
     )
-    for item in dataclasses.fields(node.counters):
-        yield _counter(
-            f"coterie_node_{item.name}",
-            f"Since the start of the process: {_words(item.name)}.",
-            getattr(node.counters, item.name),
-        )
+    counts = dataclasses.asdict(node.counters)
+    yield MetricValue(
+        "coterie_disk_sync_seconds",
+        "Duration of the disk syncs.",
+        node.counters.sync_seconds,
+        buckets=dict(zip(SYNC_BOUNDS_S, counts.pop("sync_buckets"), strict=True)),
+    )
+    for kind, count in counts.items():
+        meaning = f"Since the start of the process: {_words(kind)}."
+        yield _counter(f"coterie_node_{kind}", meaning, count)
 
 
 def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:

@@ -182,6 +182,8 @@ class Node:
         self._listeners: dict[Callable[[], None], None] = {}
         self._backup: BackupStream | None = None
         self._backup_at_ms: int | None = None
+        # Set by the application, which reads the files.
+        self.expired_certificates: tuple[str, ...] = ()
         self._digests = Digests()
         self._diverged = False
         self._upgradable_since = math.inf
@@ -413,11 +415,14 @@ class Node:
             wall_ms=self._wall_ms(),
             version=self.settings.version,
         )
+
+        def on_sent() -> None:
+            self._backup_at_ms = info.wall_ms
+
         try:
-            self._backup = BackupStream(info, self.dump)
+            self._backup = BackupStream(info, self.dump, on_sent)
         except DumpFailed as error:
             raise errors.Overloaded(f"{error}; try again later") from error
-        self._backup_at_ms = info.wall_ms
         return self._backup
 
     def change_members(
@@ -517,6 +522,7 @@ class Node:
             storage=self._storage,
             backup_at_ms=self._backup_at_ms,
             access=self.settings.access,
+            expired_certificates=self.expired_certificates,
         )
         peers = self._peers.statuses(
             now,
@@ -544,6 +550,7 @@ class Node:
             level=self.machine.level,
             cluster_id=self.cluster_id,
             memory=self._memory,
+            voters=() if engine.members is None else engine.members.voters,
         )
 
     @property
@@ -683,8 +690,7 @@ class Node:
         self.engine.wait_for_disk()
         seconds = self._clock() - began
         self._syncs.append((self.engine.last_index, began, began + seconds))
-        self.counters.syncs += 1
-        self.counters.sync_seconds += seconds
+        self.counters.count_sync(seconds)
         return seconds
 
     def end_round(self) -> float:
@@ -1365,6 +1371,7 @@ class Node:
                 storage=self._storage,
                 backup_at_ms=self._backup_at_ms,
                 access=self.settings.access,
+                expired_certificates=self.expired_certificates,
             ),
         )
 

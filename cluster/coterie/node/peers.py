@@ -19,7 +19,8 @@ class NodeStatus:
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data) or none. replaces: the node that is
     removed when this one is a voter.
-    memory: used share of its memory limit. storage, backup_at_ms, access: see `Status`.
+    memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates: see
+    `Status`.
     """
 
     id: str
@@ -42,6 +43,7 @@ class NodeStatus:
     storage: Storage | None = None
     backup_at_ms: int | None = None
     access: bool | None = None
+    expired_certificates: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,7 @@ class ClusterStatus:
     """The state of the cluster as known to this node.
 
     memory: used share of the memory limit of this node.
+    voters: the members that count in majorities, also if they are lost.
     """
 
     cluster: str
@@ -66,6 +69,16 @@ class ClusterStatus:
     level: int = 1
     cluster_id: str | None = None
     memory: float = 0.0
+    voters: tuple[str, ...] = ()
+
+    @property
+    def failures_tolerated(self) -> int:
+        """How many more voters may fail while the others are still a majority."""
+        working = sum(
+            node.member == "voter" and node.state != "unreachable" and not node.diverged
+            for node in self.nodes
+        )
+        return max(0, working - len(self.voters) // 2 - 1)
 
 
 @dataclass(slots=True)
@@ -196,4 +209,5 @@ class Peers:
             storage=None if status is None else status.storage,
             backup_at_ms=None if status is None else status.backup_at_ms,
             access=None if status is None else status.access,
+            expired_certificates=() if status is None else status.expired_certificates,
         )

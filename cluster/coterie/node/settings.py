@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -67,9 +69,16 @@ class NodeSettings:
     slow_disk_after: float = 10.0
 
 
+SYNC_BOUNDS_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1.0, math.inf)
+
+
 @dataclass(slots=True)
 class Counters:
-    """Event counters since the start."""
+    """Event counters since the start.
+
+    Attributes:
+        sync_buckets: numbers of syncs, by the first of SYNC_BOUNDS_S that they did not exceed.
+    """
 
     rounds: int = 0
     entries_sealed: int = 0
@@ -84,3 +93,10 @@ class Counters:
     leader_changes: int = 0
     syncs: int = 0
     sync_seconds: float = 0.0
+    sync_buckets: list[int] = field(default_factory=lambda: [0] * len(SYNC_BOUNDS_S))
+
+    def count_sync(self, seconds: float) -> None:
+        """Count a disk sync of this duration."""
+        self.syncs += 1
+        self.sync_seconds += seconds
+        self.sync_buckets[bisect_left(SYNC_BOUNDS_S, seconds)] += 1

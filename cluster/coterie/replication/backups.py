@@ -10,7 +10,7 @@ import contextlib
 import itertools
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -66,9 +66,12 @@ class BackupStream:
 
     Attributes:
         pipe: becomes readable when `read` can return more.
+        on_sent: the reader calls it when it has passed on the whole backup.
     """
 
-    def __init__(self, info: BackupInfo, dump: Dump) -> None:
+    def __init__(
+        self, info: BackupInfo, dump: Dump, on_sent: Callable[[], None] = lambda: None
+    ) -> None:
         """Start the process.
 
         Raises:
@@ -80,6 +83,7 @@ class BackupStream:
             head = SnapshotHead(info.index, info.term, level=info.level)
             write_snapshot(_PipeFile(sending), head, chunks)
 
+        self.on_sent = on_sent
         self._pid, self.pipe = fork_writer(write)
 
     @property

@@ -5,6 +5,7 @@ The page is created at most once per second, so frequent scraping cannot slow do
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from itertools import accumulate
@@ -59,6 +60,7 @@ class MetricValue(NamedTuple):
         value: the current value.
         labels: distinguish values with the same name.
         only_rises: the value is a counter.
+        buckets: of a histogram: counts by upper bound, without lower buckets. `value` is the sum.
     """
 
     name: str
@@ -66,6 +68,7 @@ class MetricValue(NamedTuple):
     value: float
     labels: Mapping[str, str] = {}
     only_rises: bool = False
+    buckets: Mapping[float, int] | None = None
 
 
 class RouteMetrics:
@@ -97,11 +100,13 @@ class RouteMetrics:
         for status, count in sorted(self._statuses.items()):
             requests.add_metric((self.method, self.route, str(status)), count)
         if self._statuses:
-            bounds = (*map(floatToGoString, LATENCY_BUCKETS_S), "+Inf")
-            rising = zip(bounds, accumulate(self._buckets), strict=True)
-            latency.add_metric(
-                (self.method, self.route), [(b, float(n)) for b, n in rising], self._sum_s
-            )
+            buckets = _cumulative((*LATENCY_BUCKETS_S, math.inf), self._buckets)
+            latency.add_metric((self.method, self.route), buckets, self._sum_s)
+
+
+def _cumulative(bounds: Iterable[float], counts: Iterable[int]) -> list[tuple[str, float]]:
+    """Return the buckets of a histogram as Prometheus has them: each includes all lower ones."""
+    return list(zip(map(floatToGoString, bounds), accumulate(counts), strict=True))
 
 
 class Metrics:
@@ -183,6 +188,12 @@ class _Watcher(Collector):
     def collect(self) -> Iterable[Metric]:
         families: dict[str, Metric] = {}
         for figure in self._read():
+            if figure.buckets is not None:
+                buckets = _cumulative(figure.buckets, figure.buckets.values())
+                families[figure.name] = HistogramMetricFamily(
+                    figure.name, figure.meaning, buckets, figure.value
+                )
+                continue
             family = families.get(figure.name)
             if family is None:
                 kind = CounterMetricFamily if figure.only_rises else GaugeMetricFamily

@@ -254,6 +254,7 @@ class LocalNode:
             nodes=(here,),
             cluster_id=self.cluster_id,
             level=self.machine.level,
+            voters=self.members.voters,
         )
 
     def _number(self) -> int:

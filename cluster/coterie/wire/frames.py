@@ -208,7 +208,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     1970. least_level, newest_level: feature levels that its version reads. digest_at: a recent
     position, and the running digest of the node there. sync_us: average duration of a disk sync; 0 if
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
-    the last backup of this process started. access: it requires access tokens.
+    the last complete backup of this process started. access: it requires access tokens.
+    expired_certificates: the settings with their files.
     """
 
     boot: Count
@@ -231,6 +232,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     storage: Storage | None = None
     backup_at_ms: Count | None = None
     access: bool | None = None
+    expired_certificates: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

@@ -2,7 +2,7 @@
 
 import { button } from "../actions.js";
 import { request } from "../api.js";
-import { bytes, duration, number, percent, relative } from "../format.js";
+import { bytes, count, duration, number, percent, relative } from "../format.js";
 import { troubleOf } from "../status.js";
 import { amount, badge, code, facts, heading, hint, meter, moment, section, small, table } from "../ui.js";
 
@@ -14,7 +14,12 @@ export async function cluster(reader) {
     heading("Cluster", `As node ${view.node} sees it.`, backup(view.cluster)),
     facts({
       Name: view.cluster,
+      "Cluster id": view.cluster_id && code(view.cluster_id),
       Leader: view.leader,
+      "Failures tolerated": [
+        number(view.failures_tolerated),
+        small(`of ${count(view.voters.length, "voter")}`),
+      ],
       Term: number(view.term),
       "Log position": number(view.commit),
       "Feature level": [view.level, small(canUpgrade && ["Raise it with ", code("coterie upgrade finish")])],
@@ -45,7 +50,7 @@ export async function cluster(reader) {
           (storage.snapshot_at_ms
             ? [bytes(storage.snapshot_bytes), small(relative(storage.snapshot_at_ms))]
             : "none yet"),
-        "Last backup started": (node) => moment(node.backup_at_ms),
+        "Last complete backup": (node) => moment(node.backup_at_ms),
       }),
       hint(
         "A node forgets its last backup when it restarts. For regular backups, use ",
