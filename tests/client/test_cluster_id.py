@@ -11,11 +11,12 @@ import pytest
 
 from coterie.api.sessions import OpenSession
 from coterie.client.aio import Client
+from coterie.client.backoff import Backoff
 from coterie.client.blocking import BlockingClient
-from coterie.client.core import Request
+from coterie.client.core import Call, Endpoints, Failed, Policy, Request, Send
 from coterie.client.jobs import Worker
 from coterie.client.watching import Event, Resync
-from coterie.errors import Indefinite, LockLost, Overloaded, WrongCluster
+from coterie.errors import Definite, Indefinite, LockLost, Overloaded, WrongCluster
 from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode
 from tests.cli.running import finish
@@ -220,3 +221,31 @@ async def test_a_worker_continues_in_the_new_cluster(ab: tuple[Address, Address]
         await until(lambda: bodies == ["hello"])
         worker.stop()
         await working
+
+
+async def test_endpoints_that_start_after_the_first_write_are_compared(
+    ab: tuple[Address, Address],
+) -> None:
+    a, b = ab
+    await a.stop()
+    await b.stop()
+    async with Client([a.url, b.url], policy=Policy(attempts_max=2)) as client:
+        with pytest.raises(Definite):
+            await client.call(PUT)
+        await a.start("one")
+        await b.start("two")
+        opened = await client.open_session(ttl_ms=60_000)
+        with pytest.raises(WrongCluster, match="different clusters"):
+            await client.acquire(opened.session, "orders")
+
+
+def test_a_late_grant_of_a_replaced_cluster_is_not_used() -> None:
+    endpoints = Endpoints(["http://a:1"])
+    endpoints.cluster.accepts("old")
+    call = Call(PUT, endpoints, Policy(), Backoff(1, 1), 1_000)
+    sent = call.begin(0)
+    assert isinstance(sent, Send)
+    endpoints.cluster.compare({"http://a:1": "new"})
+    step = call.answered(sent, 201, {"Coterie-Cluster": "old"}, b"{}", 1)
+    assert isinstance(step, Failed)
+    assert not step.error.definite

@@ -531,7 +531,7 @@ class BaseClient:
         # No `await` from here on: everything is lost before a request goes to the new cluster.
         if (why := self._endpoints.compare(results)) is None:
             return
-        LOG.warning("%s", why)
+        LOG.info("%s", why)
         for endpoint in results:
             # A watch or a waiting request may still be open at a node of the old cluster.
             transport.node_is_silent(endpoint, transport.loop.time())
