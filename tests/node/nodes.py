@@ -189,6 +189,9 @@ class Nodes(Network):
     def arrive(self, packet: Packet) -> None:
         self.nodes[packet.target].receive(packet.source, packet.frame)
 
+    def receiving(self, source: str, target: str) -> None:
+        self.nodes[target].receiving(source)
+
     def round(self, name: str) -> None:
         self.nodes[name].round()
 

@@ -150,6 +150,39 @@ class Packet:
     due: int = 0
 
 
+@dataclass(slots=True)
+class SlowLink:
+    """One direction of a TCP connection: frames arrive in order, one byte after the other.
+
+    Attributes:
+        sent_bytes: total size of all frames so far.
+        paused_until: the step before which no byte is transmitted.
+    """
+
+    bytes_per_step: float
+    latency_steps: int
+    sent_bytes: int = 0
+    paused_until: int = 0
+    queue: deque[Packet] = field(default_factory=deque)
+    _transmitted: float = 0.0
+
+    def transmit(self, step: int) -> list[Packet]:
+        """Return the packets whose last byte arrives in this step."""
+        arrived = []
+        if self.is_busy(step):
+            self._transmitted += self.bytes_per_step
+        while self.is_busy(step) and len(self.queue[0].frame) <= self._transmitted:
+            self._transmitted -= len(self.queue[0].frame)
+            arrived.append(self.queue.popleft())
+        if not self.queue:
+            self._transmitted = 0.0
+        return arrived
+
+    def is_busy(self, step: int) -> bool:
+        """Return whether bytes arrive in this step."""
+        return bool(self.queue) and step >= max(self.queue[0].due, self.paused_until)
+
+
 Predicate = Callable[[Packet], bool]
 Kind = type[PeerMessage] | tuple[type[PeerMessage], ...]
 
@@ -198,6 +231,7 @@ class Network(abc.ABC):
         self.sent: list[Packet] = []
         self._flying: list[Packet] = []
         self._cuts: set[tuple[str, str]] = set()
+        self._links: dict[tuple[str, str], SlowLink] = {}
 
     @property
     @abc.abstractmethod
@@ -215,6 +249,10 @@ class Network(abc.ABC):
     @abc.abstractmethod
     def arrive(self, packet: Packet) -> None:
         """Deliver a message to its target, which is running."""
+
+    @abc.abstractmethod
+    def receiving(self, source: str, target: str) -> None:
+        """Notify a running member that a part of a frame has arrived."""
 
     @abc.abstractmethod
     def round(self, name: str) -> None:
@@ -239,6 +277,10 @@ class Network(abc.ABC):
         self.steps += 1
         arriving = [packet for packet in self._flying if packet.due <= self.steps]
         self._flying = [packet for packet in self._flying if packet.due > self.steps]
+        for (source, target), link in self._links.items():
+            arriving += link.transmit(self.steps)
+            if link.is_busy(self.steps) and target in self.running:
+                self.receiving(source, target)
         for packet in arriving:
             if packet.target in self.running:
                 self.arrive(packet)
@@ -288,6 +330,12 @@ class Network(abc.ABC):
         if noticed and source in self.running:
             self.disconnected(source, target)
 
+    def slow_down(self, source: str, target: str, *, mbit_per_s: float, ms: int) -> SlowLink:
+        """Limit the bandwidth of one direction, and set its latency."""
+        link = SlowLink(mbit_per_s * 1e6 / 8 * STEP_S, round(ms / 1000 / STEP_S))
+        self._links[source, target] = link
+        return link
+
     def isolate(self, name: str, *, noticed: bool = False) -> None:
         """Drop all messages from and to a member."""
         for other in self.names:
@@ -330,8 +378,15 @@ class Network(abc.ABC):
                 if not rule.passes:
                     return packet
                 break
-        if (source, target) not in self._cuts:
+        if (source, target) in self._cuts:
+            return packet
+        link = self._links.get((source, target))
+        if link is None:
             self._flying.append(packet)
+        else:
+            packet.due = self.steps + link.latency_steps
+            link.sent_bytes += len(frame)
+            link.queue.append(packet)
         return packet
 
     def forget_messages_to(self, name: str) -> None:
@@ -514,6 +569,9 @@ class Group(Network):
             message = frames.decode(packet.frame)
             assert isinstance(message, RaftMessage)
             self.engine(packet.target).receive(packet.source, message)
+
+    def receiving(self, source: str, target: str) -> None:
+        self.engine(target).receiving(source)
 
     def round(self, name: str) -> None:
         engine, doings = self.engine(name), self.members[name].doings

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import random
 from collections.abc import Sequence
 
@@ -402,24 +401,21 @@ HEAD = SnapshotHead(index=40, term=3, size=1000, crc=1)
 
 
 class Sender:
-    """A transfer of HEAD in chunks of 100 bytes with a window of 300 bytes and a timeout of one
-    second.
-    """
+    """A transfer of HEAD in chunks of 100 bytes with a window of 300 bytes."""
 
     def __init__(self) -> None:
         self.now = 0.0
+        self.beat = 0
         self.transfer = SnapshotTransfer(HEAD, self.now)
 
     def send(self) -> list[int]:
-        """Return the offsets of all chunks that may be sent now."""
+        """Begin a heartbeat; return the offsets of all chunks that may be sent with it."""
+        self.beat += 1
         offsets = []
-        while (offset := self.next()) is not None:
+        while (offset := self.transfer.next_offset(300)) is not None:
             offsets.append(offset)
-            self.transfer.sent = offset + 100
+            self.transfer.sent, self.transfer.sent_beat = offset + 100, self.beat
         return offsets
-
-    def next(self) -> int | None:
-        return self.transfer.next_offset(self.now, window_bytes=300, patience=1.0)
 
 
 def test_a_window_of_chunks_is_in_flight_and_progress_moves_it() -> None:
@@ -442,36 +438,20 @@ def test_a_duplicate_or_late_acknowledgement_is_not_progress() -> None:
     assert sender.send() == []
 
 
-def test_a_lost_chunk_is_sent_again_after_a_while_without_progress() -> None:
-    """Only the timer repeats chunks, so a duplicate costs nothing."""
+def test_a_chunk_is_sent_again_if_a_later_heartbeat_overtakes_it() -> None:
+    """The window opens again when the follower accepts it."""
     sender = Sender()
     sender.send()
     sender.transfer.acknowledge(100, 0.0)
-    sender.send()
-    sender.now = 1.0
+    assert sender.send() == [300]
+    sender.transfer.echo(2)
     assert sender.send() == []
-    sender.now = 1.1
-    assert sender.send() == [100, 200, 300]
-
-
-def test_repeated_retransmissions_back_off() -> None:
-    """On a slow link, the data is still in transit, and sending it again every second would delay
-    it further.
-    """
-    sender = Sender()
-    went_back = []
-    sender.send()
-    for tenth in range(1, 700):
-        sender.now = tenth / 10
-        if sender.send():
-            went_back.append(sender.now)
-    pauses = [round(after - before) for before, after in itertools.pairwise([0.0, *went_back])]
-    assert pauses == [1, 2, 4, 8, 16, 16, 16]
-    # Progress resets the timeout.
-    sender.transfer.acknowledge(100, sender.now)
-    sender.send()
-    sender.now += 1.1
-    assert sender.send() == [100, 200, 300]
+    sender.transfer.echo(3)
+    assert sender.send() == [100]
+    sender.transfer.echo(3)
+    assert sender.send() == []
+    sender.transfer.acknowledge(200, 0.0)
+    assert sender.send() == [200, 300, 400]
 
 
 def test_a_follower_that_restarted_is_sent_everything_again() -> None:
@@ -482,24 +462,9 @@ def test_a_follower_that_restarted_is_sent_everything_again() -> None:
     sender.send()
     assert sender.transfer.acknowledge(0, 0.5) is False
     assert sender.send() == []
-    sender.now = 1.1
-    assert sender.send() == [0, 100, 200]
+    sender.transfer.echo(sender.beat)
+    assert sender.send() == [0]
     assert sender.transfer.acknowledge(100, 1.2) is True
-    assert sender.send() == [300]
-
-
-def test_a_late_acknowledgement_of_an_earlier_boot_is_corrected_by_the_timer() -> None:
-    """A restarted follower requests the beginning, while an old response still refers to the
-    middle.
-    """
-    sender = Sender()
-    sender.send()
-    sender.transfer.acknowledge(0, 0.1)
-    sender.transfer.acknowledge(300, 0.2)
-    sender.send()
-    sender.transfer.acknowledge(0, 0.3)
-    sender.now = 1.5
-    assert sender.send() == [0, 100, 200]
 
 
 def test_a_transfer_continues_at_the_offset_that_the_follower_reports() -> None:
@@ -511,13 +476,14 @@ def test_a_transfer_continues_at_the_offset_that_the_follower_reports() -> None:
 
 
 def test_the_last_chunk_is_repeated_until_the_follower_confirms_it() -> None:
-    """Everything is sent, but the last response is lost: the timer repeats the last chunk."""
+    """Everything is sent, but the last response is lost: a later response reveals it."""
     sender = Sender()
     while sender.transfer.acknowledged < 900:
         sender.send()
         sender.transfer.acknowledge(sender.transfer.acknowledged + 100, sender.now)
     assert sender.send() == []
-    sender.now = 1.1
+    sender.send()
+    sender.transfer.echo(sender.beat)
     assert sender.send() == [900]
 
 

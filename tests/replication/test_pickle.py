@@ -196,6 +196,9 @@ class NullReceiver:
     def on_frame(self, peer: str, data: bytes) -> None:
         pass
 
+    def on_receiving(self, peer: str) -> None:
+        pass
+
     def on_connected(self, peer: str) -> None:
         pass
 

@@ -60,6 +60,9 @@ class Recorder:
         assert type(data) is bytes
         self.frames.append((peer, data))
 
+    def on_receiving(self, peer: str) -> None:
+        pass
+
     def on_connected(self, peer: str) -> None:
         self.events.append(f"+{peer}")
 

@@ -185,6 +185,10 @@ class Driver:
         self.node.receive(peer, data)
         self.wake()
 
+    def on_receiving(self, peer: str) -> None:
+        """A part of a frame has arrived."""
+        self.node.receiving(peer)
+
     def on_connected(self, peer: str) -> None:
         """The connection to `peer` is established."""
         self.node.connected(peer)

@@ -160,6 +160,7 @@ class Node:
         self._inbox: list[tuple[str, bytes]] = []
         self._inbox_bytes = 0
         self._fresh: list[int] = []
+        self._is_checking_loss = False
         # Parked requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: set[int] = set()
         # Outcomes of closes whose sessions are still ending.
@@ -615,6 +616,11 @@ class Node:
         self._inbox_bytes += len(frame)
         if self._inbox_bytes <= self.settings.inbox_bytes_max:
             self._inbox.append((peer, frame))
+
+    def receiving(self, peer: str) -> None:
+        """A part of a frame has arrived from `peer`."""
+        if self.engine.receiving(peer):
+            self._wake()
 
     def round(self) -> float:
         """Run one round: process messages and requests, run one tick, write to disk, send messages.
@@ -1091,7 +1097,7 @@ class Node:
             ):
                 again.append(waiting)
         if again:
-            self._hand_over(again, now)
+            self._resend_if_lost(again, now)
         if leader is not None and not len(self._pending) and self._has_former_waits():
             # Any command of this process makes the state machine remove the waits of the previous
             # one.
@@ -1112,6 +1118,28 @@ class Node:
             self._handed_over = [one for one in self._handed_over if now < one[1]]
             for on_reply, _ in late:
                 on_reply(RequestFailed(errors.Timeout("no new leader was found in time")))
+
+    def _resend_if_lost(self, overdue: list[PendingRequest], now: float) -> None:
+        """Send those requests again that still have no outcome after two linearizable reads.
+
+        On a slow link, they may still be in transit. The first read reaches the leader after them,
+        and the second one includes the entry that was in progress then. The leader's own requests
+        cannot be lost, but only refused.
+        """
+
+        def resend(reply: RequestAnswered | RequestFailed) -> None:
+            self._is_checking_loss = False
+            # If the oldest one has its outcome now, the others may still be in the leader's queue.
+            if isinstance(reply, RequestAnswered) and overdue[0].is_in_hand:
+                lost = [one for one in overdue if one.is_in_hand and one.sent_at < now]
+                self._hand_over(lost, self._clock())
+
+        refused = [one for one in overdue if one.sent_at == -math.inf]
+        if refused:
+            self._hand_over(refused, now)
+        elif not self.engine.is_leader and not self._is_checking_loss:
+            self._is_checking_loss = True
+            self._reads.add(lambda _: self._reads.add(resend, math.inf), math.inf)
 
     def _follow_digests(self) -> None:
         """Stop serving if the state of this node differs from that of most nodes."""

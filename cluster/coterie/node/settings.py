@@ -29,7 +29,7 @@ class NodeSettings:
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
         round_every: maximum time between two rounds, unless the node only waits for a heartbeat.
         sweep_every: interval between two checks of the requests in progress.
-        resend_after: a request without an outcome is sent again after this time, with the same id.
+        resend_after: after this time without an outcome, a follower checks whether a request was lost.
         no_leader_after: time that a request waits for a leader.
         time_every: maximum time between two entries while there are deadlines. A new leader
             continues from the last entry, so this limits the delay of a deadline.

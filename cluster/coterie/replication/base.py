@@ -65,7 +65,7 @@ class EngineSettings:
     apply_s_max: float = 0.01
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 64 << 20
-    snapshot_chunk_bytes: int = 256 << 10
+    snapshot_chunk_bytes: int = 64 << 10
     snapshot_window_bytes: int = 2 << 20
     transfer_lag_max: int = 1_000
 

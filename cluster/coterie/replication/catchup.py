@@ -93,7 +93,6 @@ class CatchUp(EngineBase):
 
     def next_snapshot_chunk(self, peer: Peer) -> tuple[SnapshotHead, int, bool, bytes] | None:
         """Return the next chunk for `peer` in the library's format; None to wait."""
-        now = self._now()
         transfer = self._transfers.get(peer.id)
         if transfer is None:
             latest = self.snapshots.latest
@@ -101,16 +100,14 @@ class CatchUp(EngineBase):
                 return None
             # Keep the file, even if a newer snapshot replaces it during the transfer.
             self.snapshots.hold(latest)
-            transfer = SnapshotTransfer(latest, now)
+            transfer = SnapshotTransfer(latest, self._now())
             self._transfers[peer.id] = transfer
         settings = self.settings
-        offset = transfer.next_offset(
-            now, window_bytes=settings.snapshot_window_bytes, patience=2.5 * settings.heartbeat
-        )
+        offset = transfer.next_offset(settings.snapshot_window_bytes)
         if offset is None:
             return None
         data = self.snapshots.read(transfer.head, offset, settings.snapshot_chunk_bytes)
-        transfer.sent = offset + len(data)
+        transfer.sent, transfer.sent_beat = offset + len(data), self._reads.beat
         # Never marked as the last chunk: the transfer ends when the follower accepts an append.
         return transfer.head, offset, False, data
 
@@ -152,10 +149,11 @@ class CatchUp(EngineBase):
         self._SyncObj__lastResponseTime[peer] = self._now()
         self._heard(peer, answer.beat)
         transfer = self._transfers.get(peer.id)
-        if transfer is None or transfer.head.index != answer.index:
+        if transfer is None:
             return
-        if transfer.acknowledge(answer.offset, self._now()):
+        if transfer.head.index == answer.index and transfer.acknowledge(answer.offset, self._now()):
             self._SyncObj__newAppendEntriesTime = 0
+        transfer.echo(answer.beat)
 
     def _on_snapshot(self, peer: Peer, message: Snapshot) -> None:
         if not self._from_present_leader(peer, message):

@@ -126,6 +126,9 @@ class Engine(Elections):
     def connected(self, peer: str) -> None:
         """The outbound connection to `peer` is established."""
         self._outbox._onNodeConnected(self._peer(peer))
+        if self.is_leader:
+            # Begin with a heartbeat, so that the peer knows its leader before a large frame.
+            self._SyncObj__raftNextIndex[self._peer(peer)] = self.last_index + 1
 
     def disconnected(self, peer: str) -> None:
         """The outbound connection to `peer` is closed; recent messages may be lost."""
@@ -139,6 +142,21 @@ class Engine(Elections):
         if kind is not Append and kind is not AppendResponse:
             self.tick_wanted = True
         _HANDLERS[kind](self, sender, message)
+
+    def receiving(self, peer: str) -> bool:
+        """A part of a frame has arrived; return whether there is a message to flush.
+
+        On a slow link, heartbeats and their responses may wait behind large frames for seconds, so
+        any bytes show that the sender is alive.
+        """
+        sender, now = self._peer(peer), self._now()
+        if self.is_leader:
+            self._SyncObj__lastResponseTime[sender] = now
+        elif peer == self.leader and now - self._leader_heard_at >= self.settings.heartbeat:
+            # This message only restarts the election timeout, and its response confirms nothing.
+            self._on_snapshot(sender, Snapshot(self.term, beat=0, head=None, offset=0, data=b""))
+            return True
+        return False
 
     def tick(self, ahead: Callable[[], None] | None = None) -> None:
         """Run one tick: leadership transfer, pre-vote, the library's tick, commit notification,
@@ -370,6 +388,7 @@ class Engine(Elections):
             return
         if answer.success and answer.beat < self._counts_from[peer.id]:
             return
+        pipeline, next_index = self._pipelines[peer.id], self._SyncObj__raftNextIndex[peer]
         self._SyncObj__onMessageReceived(
             peer,
             {
@@ -382,12 +401,14 @@ class Engine(Elections):
         transfer = self._transfers.get(peer.id)
         if transfer is not None and answer.success and answer.next_index > transfer.head.index:
             self.forget_transfer(peer)
+        # The library goes back after every response, and would send the entries in transit again.
+        goes_back = answer.reset and not answer.success and answer.beat > pipeline.rejected_beat
         match = self._SyncObj__raftMatchIndex[peer]
-        if self._SyncObj__raftNextIndex[peer] <= match:
-            self._SyncObj__raftNextIndex[peer] = match + 1
-        pipeline = self._pipelines[peer.id]
-        if answer.reset and not answer.success:
+        next_index = answer.next_index if goes_back else next_index
+        self._SyncObj__raftNextIndex[peer] = max(next_index, match + 1)
+        if goes_back:
             pipeline.clear()
+            pipeline.rejected_beat = self._reads.beat
         elif pipeline.confirm(match):
             self._SyncObj__newAppendEntriesTime = 0
             self.tick_wanted = True

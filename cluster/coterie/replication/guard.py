@@ -221,11 +221,14 @@ class Pipeline:
 
     Attributes:
         is_held: further entries are waiting for a confirmation.
+        rejected_beat: the latest heartbeat before the leader last went back in the log. The follower
+            also rejects the other messages up to it, which must not make the leader go back again.
     """
 
     on_its_way: deque[tuple[int, int]] = field(default_factory=deque)
     bytes_on_its_way: int = 0
     is_held: bool = False
+    rejected_beat: int = -1
 
     def add(self, last_index: int, size: int) -> None:
         """Add a sent append of `size` bytes."""
@@ -249,18 +252,18 @@ class Pipeline:
         self.is_held = False
 
 
-# The timeout of a transfer grows up to 2 ** 4 times its initial value.
-_WENT_BACK_MAX = 4
-
-
 @dataclass(slots=True)
 class SnapshotTransfer:
     """Progress of sending a snapshot file to one follower, with a window of unconfirmed bytes.
 
-    Only progress moves the window immediately. A timer returns to the offset that the follower
-    requested last, so a lost chunk costs a short delay and a duplicate nothing. The timeout doubles
-    each time without progress: on a slow link the data is still in transit, and sending it again
-    would make the link even slower.
+    A chunk is sent again only if the follower has responded to a later heartbeat without confirming
+    it. A timer cannot tell a lost chunk from a slow link, and copies would make the link slower.
+
+    Attributes:
+        asked: the offset in the latest response of the follower.
+        sent_beat: the heartbeat that the latest chunk was sent with.
+        is_probing: after a loss, only one chunk is sent until the follower confirms it. It may
+            refuse all chunks, because its disk is full.
     """
 
     head: SnapshotHead
@@ -268,19 +271,12 @@ class SnapshotTransfer:
     acknowledged: int = 0
     asked: int = 0
     sent: int = 0
-    went_back: int = 0
+    sent_beat: int = 0
+    is_probing: bool = False
 
-    def next_offset(self, now: float, *, window_bytes: int, patience: float) -> int | None:
-        """Return the offset of the next chunk; None if the window is full or everything is sent.
-
-        Args:
-            patience: time without progress, in seconds, before the first retry.
-        """
-        patience *= 2 ** min(self.went_back, _WENT_BACK_MAX)
-        if self.sent > self.acknowledged and now - self.progress_at > patience:
-            self.sent = self.acknowledged = self.asked
-            self.progress_at = now
-            self.went_back += 1
+    def next_offset(self, window_bytes: int) -> int | None:
+        """Return the offset of the next chunk; None if the window is full or everything is sent."""
+        window_bytes = 1 if self.is_probing else window_bytes
         if self.sent >= self.head.size or self.sent - self.acknowledged >= window_bytes:
             return None
         return self.sent
@@ -293,5 +289,11 @@ class SnapshotTransfer:
         self.acknowledged = self.asked
         self.sent = max(self.sent, self.asked)
         self.progress_at = now
-        self.went_back = 0
+        self.is_probing = False
         return True
+
+    def echo(self, beat: int) -> None:
+        """Note that the follower has responded to a heartbeat, which arrived after earlier chunks."""
+        if beat > self.sent_beat and self.sent > self.asked:
+            self.sent = self.acknowledged = self.asked
+            self.is_probing = True

@@ -101,6 +101,9 @@ class Receiver(Protocol):
         succession.
         """
 
+    def on_receiving(self, peer: str) -> None:
+        """A part of a frame has arrived from an authenticated peer."""
+
     def on_connected(self, peer: str) -> None:
         """The outbound connection to this peer is established: `send` works."""
 
@@ -603,6 +606,7 @@ class _Wire(asyncio.Protocol):
         if buffer:
             buffer += data
             if len(buffer) < self._needed:
+                self.on_part()
                 return
             data = bytes(buffer)
             buffer.clear()
@@ -668,6 +672,9 @@ class _Wire(asyncio.Protocol):
 
     def on_frame(self, payload: bytes) -> None:
         raise NotImplementedError
+
+    def on_part(self) -> None:
+        """More bytes of an incomplete frame have arrived."""
 
     def on_lost(self) -> None:
         raise NotImplementedError
@@ -757,6 +764,9 @@ class _Inbound(_Wire):
         stats.frames_in += 1
         stats.bytes_in += len(payload)
         self._deliver(self._peer, payload)
+
+    def on_part(self) -> None:
+        self._owner._receiver.on_receiving(self._peer)
 
     def on_lost(self) -> None:
         self._owner._left(self)

@@ -92,7 +92,10 @@ class AppendResponse(RaftMessage, frozen=True, tag=3):
 
 
 class SnapshotResponse(RaftMessage, frozen=True, tag=4):
-    """Acknowledges snapshot bytes below `offset` of the snapshot whose last entry is `index`."""
+    """Acknowledges snapshot bytes below `offset` of the snapshot whose last entry is `index`.
+
+    With `index` 0, it only shows that the follower is alive.
+    """
 
     beat: Count
     index: Count
