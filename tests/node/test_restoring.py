@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from pysyncobj import syncobj
 
 from coterie.api.jobs import PutJob, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.machine.machine import Machine
+from coterie.machine.primitive import Primitive
 from coterie.node.restoring import (
     EPOCH_S,
     FolderUnusable,
@@ -59,7 +62,7 @@ def test_sessions_are_closed() -> None:
     """Locks are free, jobs are ready, waits have ended; tokens continue above all earlier ones."""
     drive, ann, ben = busy()
     state = saved(drive.machine)
-    renew(state, now_ms=NOW_MS, keep_sessions=False)
+    renew(state, now_ms=NOW_MS)
     assert state.term == 10_000_000
     machine = Machine.load(list(drive.machine.dump()))
     counts = machine.counts()
@@ -76,21 +79,56 @@ def test_sessions_are_closed() -> None:
     assert granted.token > machine.index - 5
 
 
-def test_sessions_are_kept() -> None:
-    """With their locks and a whole TTL; requests of the old nodes no longer wait."""
-    drive, ann, _ = busy()
-    drive.ask(now_ms=50_000)
-    renew(saved(drive.machine), now_ms=NOW_MS, keep_sessions=True)
-    again = Drive(Machine.load(list(drive.machine.dump())))
-    counts = again.machine.counts()
-    assert (counts.sessions, counts.locks, counts.parked, counts.jobs_reserved) == (2, 1, 0, 1)
-    assert again.machine.sessions.view(ann, 50_000).expires_in_ms == 60_000
+def restored(backup: list[list[Any]], seconds: int) -> Drive:
+    """Return a cluster that was restored at this time, and has then restarted."""
+    state = saved(Machine.load(backup))
+    renew(state, now_ms=NOW_MS + seconds * 1_000)
+    return Drive(Machine.load(list(state.machine.dump())))
+
+
+@pytest.mark.parametrize("check_every_ms", [0, 1_000])
+def test_no_id_is_used_twice(check_every_ms: int) -> None:
+    """Not those of the old cluster after the backup, and not those of an earlier restore."""
+
+    def new_ids(drive: Drive) -> list[tuple[object, ...]]:
+        ids: list[tuple[object, ...]] = []
+        for name in ("in the backup", "created later"):
+            drive.one(SetRoom(name, 1, 1_000, 1, check_every_ms=check_every_ms))
+            joined = drive.one(JoinRoom(name))
+            ids.append(("pass", joined.room_token, joined.position))
+            ids.append(("job", drive.one(PutJob(name, b"")).job))
+            ids.append(("session", drive.one(OpenSession("a", 60_000)).session))
+        return ids
+
+    old = Drive()
+    old.one(SetRoom("in the backup", 1, 1_000, 1, check_every_ms=check_every_ms))
+    visitors = [old.one(JoinRoom("in the backup")) for _ in range(3)]
+    old.one(PutJob("in the backup", b""))
+    backup = list(old.machine.dump())
+    first, second = restored(backup, 0), restored(backup, 1)
+    ids = [*new_ids(old), *new_ids(first), *new_ids(second)]
+    assert len(set(ids)) == len(ids)
+    assert second.machine.jobs.store.last_id < 2**53
+    assert second.machine.jobs.store.last_id - second.machine.jobs.store.skipped == 3
+    rooms, token = second.machine.rooms, visitors[0].room_token
+    assert rooms.place("in the backup", token, visitors[-1].position, 0).status == "expired"
+    view = rooms.view("in the backup", 0)
+    assert (view.active, view.waiting) == (1, 0)
+
+
+def test_every_primitive_skips_its_ids() -> None:
+    """A new primitive must implement `skip_ids`, or be listed here if all its ids are tokens."""
+    machine = Machine()
+    assert {p for p in machine.primitives if type(p).skip_ids is Primitive.skip_ids} == {
+        *(machine.locks, machine.semaphores, machine.tickets, machine.fifos),
+        *(machine.tasks, machine.barriers, machine.access),
+    }
 
 
 def test_folders_belong_to_one_new_cluster(tmp_path: Path) -> None:
     """Each node knows the others, and refuses those of the old cluster."""
     state = saved(busy()[0].machine)
-    renew(state, now_ms=NOW_MS, keep_sessions=False)
+    renew(state, now_ms=NOW_MS)
     folders = {name: tmp_path / name for name in ("n1", "n2", "n3")}
     write_folders(state, folders, "orders", {})
     found, members = {}, []
@@ -130,7 +168,7 @@ async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert (state.cluster, state.machine.digest) == ("solo", digest)
     with pytest.raises(FolderUnusable, match="not the data folder"):
         read_newest([tmp_path])
-    renew(state, now_ms=NOW_MS, keep_sessions=False)
+    renew(state, now_ms=NOW_MS)
     write_folders(state, {"n1": new}, "solo", {})
     for _ in range(2):
         node = SoloNode(new)

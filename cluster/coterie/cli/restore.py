@@ -68,11 +68,6 @@ new_cluster_options = stacked(
         "added later find it without an entry in their peers.",
     ),
     click.option("--cluster", callback=_name, help="Name of the new cluster.  [as before]"),
-    click.option(
-        "--keep-sessions",
-        is_flag=True,
-        help="Keep sessions and what they hold, and give each a whole TTL.  [close them]",
-    ),
 )
 
 
@@ -97,7 +92,6 @@ def make_cluster(
     data: Path,
     nodes: dict[str, str],
     cluster: str | None,
-    keep_sessions: bool,
 ) -> None:
     """Read a state, write the folders of a new cluster, and report both."""
     from coterie.node import restoring
@@ -114,7 +108,7 @@ def make_cluster(
         saved = read()
         before = f"position {saved.machine.index}, term {saved.term}"
         sessions = len(saved.machine.sessions)
-        restoring.renew(saved, now_ms=wall_ms(), keep_sessions=keep_sessions)
+        restoring.renew(saved, now_ms=wall_ms())
         restoring.write_folders(saved, folders, cluster or saved.cluster, nodes)
     except (
         *(restoring.FolderUnusable, BackupInvalid, DiskFailed, IdentityMismatch),
@@ -125,7 +119,7 @@ def make_cluster(
     click.echo(
         f"state of {saved.node} at {before}, {at:%Y-%m-%d %H:%M:%SZ}; "
         "all later writes are lost\n"
-        f"sessions {'kept' if keep_sessions else 'closed'}: {sessions}\n"
+        f"sessions closed: {sessions}\n"
         f"the new cluster {cluster or saved.cluster} starts at position {saved.machine.index}"
     )
     for name, folder in folders.items():

@@ -130,6 +130,12 @@ class Primitive:
     def __len__(self) -> int:
         return len(self.names)
 
+    def skip_ids(self, last: int) -> None:
+        """Use only ids above `last` from now on, because the state is restored from a backup.
+
+        Clients may know ids that were assigned after the backup. Tokens are raised by the caller.
+        """
+
     def free(self, session: Session, thing: Owned, token: int) -> None:
         """Release a grant of a session that is ending or has ended. The caller updates the session."""
         raise NotImplementedError

@@ -285,6 +285,13 @@ class Rooms(Primitive):
 
     # The interface of all primitives. Sessions neither hold places nor wait for them.
 
+    def skip_ids(self, last: int) -> None:
+        """Expire all places: a window cannot jump over the positions that were assigned later."""
+        for room in self._by_name.values():
+            self._stop(room)
+            room.joined = room.expired_to = max(last, room.joined)
+            room.steps = deque([WindowStep(room.joined + room.window_size, room.steps[-1].at_ms)])
+
     def refusal(self, name: str, session: str) -> Refusal | None:
         return self._refuse(JoinRoom(name))
 

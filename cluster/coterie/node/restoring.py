@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.api.base import Command
-from coterie.api.sessions import CloseSession, KeepAliveMany
+from coterie.api.sessions import CloseSession
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.replication.backups import BackupInfo, BackupReader, read_state
@@ -100,25 +99,21 @@ def read_newest(folders: Sequence[Path]) -> SavedState:
     return _SavedFolder(max(ends, key=ends.__getitem__)).replay()
 
 
-def renew(saved: SavedState, *, now_ms: int, keep_sessions: bool) -> None:
+def renew(saved: SavedState, *, now_ms: int) -> None:
     """Change the state for a new cluster.
 
-    Positions, tokens and the term are raised. Requests that waited are withdrawn, because their connections are
-    closed, and the outcomes stored for the old nodes are dropped. Idempotency-Keys are kept.
-
-    Args:
-        keep_sessions: give each session a whole TTL; otherwise close all, which releases what they
-            hold.
+    Positions, tokens, ids and the term are raised. All sessions are closed. Requests that waited are withdrawn,
+    because their connections are closed, and the outcomes stored for the old nodes are dropped.
+    Idempotency-Keys are kept.
     """
     machine = saved.machine
     index = raised_index(max(machine.index, machine.tokens.last), now_ms)
     machine.tokens.last = index - 1
+    for primitive in machine.primitives:
+        primitive.skip_ids(index)
     # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
     saved.term = max(saved.term + 1, index // INDEXES_PER_S)
-    ids = tuple(session.id for session in machine.sessions)
-    commands: list[Command] = (
-        [KeepAliveMany(ids)] if keep_sessions else [CloseSession(session) for session in ids]
-    )
+    commands = [CloseSession(session.id) for session in machine.sessions]
     origins = machine.requests.origins
     # The first group of a new start withdraws the waits of the previous one.
     groups = [Group(Origin(node, known.boot + 1), 1, ()) for node, known in origins.items()]

@@ -323,6 +323,11 @@ class Jobs(Primitive):
 
     # Interface of a primitive.
 
+    def skip_ids(self, last: int) -> None:
+        gap = max(0, last - self.store.last_id)
+        self.store.last_id += gap
+        self.store.skipped += gap
+
     def free(self, session: Session, thing: Owned, token: int) -> None:
         """Make the job of an ended session ready. If the session expired, the attempt has failed."""
         if not thing[2]:

@@ -61,7 +61,7 @@ class JobStore:
         tubes: by name, sorted.
         kept: those that clients of beanstalkd keep.
         last_id: id of the newest job.
-        skipped: ids that were not used because they were keys.
+        skipped: ids that were not used because they were keys, or because of a restore.
         tubes_made, burials: numbers of the last created tube and the last buried job.
         timeouts: number of reservations that exceeded their TTR.
         bytes: size of all bodies and last errors.
