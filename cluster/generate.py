@@ -278,14 +278,14 @@ A refusal with another code, of a newer node, is raised as `Refused`.
 from __future__ import annotations
 from typing import Any
 from coterie.errors import (
-    ConnectionLost, CoterieError, Internal, KnownRefusal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown,
+    ConnectionLost, CoterieError, DiskFull, Internal, KnownRefusal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown,
     Timeout, WrongCluster,
 )
 
 FAILURES: dict[str, type[CoterieError]] = {
     kind.code: kind
     for kind in (
-        ConnectionLost, Internal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown, Timeout, WrongCluster
+        ConnectionLost, DiskFull, Internal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, ShuttingDown, Timeout, WrongCluster
     )
 }
 

@@ -7,6 +7,7 @@ Every error states whether the operation certainly did not happen.
     │   ├── NoLeader            there is no leader, or it is unreachable
     │   ├── Overloaded          a queue is full; try again after a pause
     │   ├── MemoryFull          the memory of a node is nearly full; delete something
+    │   ├── DiskFull            the disk of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
     │   ├── WrongCluster        the endpoints belong to different clusters, or to a restored one
     │   └── Refused             the cluster refused it; `code` explains why
@@ -84,6 +85,12 @@ class MemoryFull(Definite):
     """The memory of a node is nearly full, so the cluster accepts no new data."""
 
     code = "memory_full"
+
+
+class DiskFull(Definite):
+    """The disk of a node is nearly full, so the cluster accepts no new data."""
+
+    code = "disk_full"
 
 
 class ShuttingDown(Definite):

@@ -24,6 +24,7 @@ from coterie.replication.admission import Admission
 from coterie.replication.engine import EngineSettings
 from coterie.replication.identity import Identity
 from coterie.replication.snapshots import InlineDumper
+from coterie.wire.frames import Storage
 from tests.replication.group import Network, Packet, founders_of, library_clock
 from tests.simulation.disk import SimDisk
 
@@ -101,6 +102,7 @@ class Nodes(Network):
         self.wall_ahead_ms = dict.fromkeys(self.names, 0)
         # Used shares of the memory limits.
         self.memory = dict.fromkeys(self.names, 0.0)
+        self.storage: dict[str, Storage] = {}
         self._seed = seed
         self._engine = engine or EngineSettings()
         self._settings = settings
@@ -162,6 +164,7 @@ class Nodes(Network):
             dumper=InlineDumper,
             wake=wake,
             memory=lambda _: self.memory[name],
+            storage=lambda _: self.storage.get(name),
         )
         self.nodes[name] = node
         for other in self.running:

@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 
 import pytest
 
-from coterie import errors
-from coterie.api.batch import Batch
-from coterie.api.jobs import DeleteJob, PutJob
-from coterie.api.sessions import KeepAlive
 from coterie.node import memory
 from coterie.node.memory import available_bytes
-from tests.node.nodes import nodes_by_hand
-
-PUT = PutJob("t", b"x")
 
 
 @pytest.mark.parametrize(
@@ -57,23 +49,3 @@ def test_freed_memory_counts_as_free() -> None:
     used = memory.used_bytes(2**60)
     assert used > 2**20
     assert memory.used_bytes(1_000) == 1_000
-
-
-@pytest.mark.parametrize(("share", "is_open"), [(0.85, True), (0.95, False)])
-def test_a_full_node_stops_growth_on_all_nodes(share: float, is_open: bool) -> None:
-    """Above 80 % of its memory, jobs are refused, and above 90 % locks. What frees memory is accepted."""
-    with nodes_by_hand() as make:
-        nodes = make()
-        nodes.elect()
-        session = nodes.session("c")
-        nodes.memory["b"] = share
-        nodes.run(2.0)
-        for command in (PUT, Batch((KeepAlive(session), PUT))):
-            with pytest.raises(errors.MemoryFull):
-                nodes.submit("c", command)
-        with contextlib.nullcontext() if is_open else pytest.raises(errors.MemoryFull):
-            nodes.acquire("c", session, "x")
-        nodes.answer(nodes.submit("c", Batch((KeepAlive(session), DeleteJob(1)))))
-        nodes.memory["b"] = 0.5
-        nodes.run(2.0)
-        nodes.answer(nodes.submit("c", PUT))

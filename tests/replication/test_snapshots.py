@@ -328,6 +328,17 @@ def test_a_new_transfer_ends_the_one_before(disk: Disk) -> None:
     assert disk.names() == ["snapshot-30-2.snap"]
 
 
+def test_a_snapshot_does_not_fill_the_disk() -> None:
+    """The next write of the journal would fail, and end the process."""
+    disk = SimDisk(random.Random(0))
+    disk.capacity_bytes = 20 << 20
+    dumper = InlineDumper(SnapshotStore(disk))
+    dumper.start(SnapshotHead(20, 2), lambda: [bytes(1 << 20)] * 19)
+    with pytest.raises(DumpFailed, match="bytes free"):
+        dumper.poll()
+    assert disk.names() == []
+
+
 def test_an_outdated_or_oversized_transfer_is_refused() -> None:
     """Not newer than the latest one, or larger than the free space."""
     snapshot, _ = source()
@@ -336,7 +347,7 @@ def test_an_outdated_or_oversized_transfer_is_refused() -> None:
     disk.capacity_bytes = 100
     with pytest.raises(SnapshotRefused, match="100 bytes free"):
         store.begin(snapshot)
-    disk.capacity_bytes = 10_000
+    disk.capacity_bytes = 1 << 30
     store.write(SnapshotHead(20, 2), OLD)
     with pytest.raises(SnapshotRefused, match="the latest one includes entry 20"):
         store.begin(snapshot)

@@ -50,7 +50,8 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         since, newer: the feature level that added the command, and those that added fields later; see
             `api/levels.py`.
         is_urgent: it keeps or ends a lease, so it comes before others in the log.
-        memory_max: it is refused while a node uses more than this share of its memory limit.
+        memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
+            more than this share of its free disk space; see `node/capacity.py`.
         verb: the right that a client needs; "admin" to configure objects.
     """
 

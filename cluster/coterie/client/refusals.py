@@ -17,6 +17,7 @@ from typing import Any
 from coterie.errors import (
     ConnectionLost,
     CoterieError,
+    DiskFull,
     Internal,
     KnownRefusal,
     MemoryFull,
@@ -33,6 +34,7 @@ FAILURES: dict[str, type[CoterieError]] = {
     kind.code: kind
     for kind in (
         ConnectionLost,
+        DiskFull,
         Internal,
         MemoryFull,
         NoLeader,

@@ -109,6 +109,7 @@ class Write(Route):
             *CLUSTER_CODES,
             "idempotency_key_reused",
             "memory_full",
+            "disk_full",
             *self.codes,
         )
 

@@ -623,7 +623,7 @@ class Config:
     memory_max: int = setting(
         size(0, 2**50),
         0,
-        "memory of the process; above 80 % on any node, new data is refused; 0: half of the memory of "
+        "memory of the process; above 80 % on any voter, new data is refused; 0: half of the memory of "
         "the container or machine, because writing a snapshot may need as much again",
     )
     drain_timeout_ms: int = setting(

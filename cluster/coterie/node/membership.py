@@ -154,6 +154,7 @@ class MembersAdmin:
     Args:
         send: sends a message to a peer.
         is_connected: whether there is a connection to a peer.
+        is_promotable: whether a learner has enough memory and disk space to become a voter.
         replace_lost: replace a member that comes back with an empty data folder.
     """
 
@@ -164,6 +165,7 @@ class MembersAdmin:
         node: str,
         send: Callable[[str, PeerMessage], None],
         is_connected: Callable[[str], bool],
+        is_promotable: Callable[[str], bool],
         admission: Admission,
         starts: Callable[[], Mapping[str, int]],
         replace_lost: bool,
@@ -173,6 +175,7 @@ class MembersAdmin:
         self._node = node
         self._send = send
         self._is_connected = is_connected
+        self._is_promotable = is_promotable
         self._admission = admission
         self._starts = starts
         self._replace_lost = replace_lost
@@ -331,7 +334,8 @@ class MembersAdmin:
             ]
         for after in steps:
             # If one is accepted, the engine refuses the others until it is committed.
-            self._engine.change_members(after, self._lead_elsewhere)
+            if all(map(self._is_promotable, set(after.voters) - set(members.voters))):
+                self._engine.change_members(after, self._lead_elsewhere)
 
 
 _ASK_AGAIN_S = 0.2

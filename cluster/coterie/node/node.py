@@ -18,13 +18,14 @@ from typing import cast
 
 from coterie import errors
 from coterie.api import levels
-from coterie.api.base import DATA_MEMORY_MAX, Abandon, Command, Outcome, Queued, Void, Withdrawn
+from coterie.api.base import Abandon, Command, Outcome, Queued, Void, Withdrawn
 from coterie.api.levels import LevelNotSupported, RaiseLevel
 from coterie.machine.entry import Origin, RequestId
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.node import digests, schedules
 from coterie.node.batcher import Batcher
+from coterie.node.capacity import Capacity, Report
 from coterie.node.clock import ClusterClock, WallClock
 from coterie.node.digests import Digests
 from coterie.node.disks import SyncTimes
@@ -148,8 +149,9 @@ class Node:
         self._measure_memory = memory
         self._measure_storage = storage
         self._storage: Storage | None = None
-        # Used shares of this node and of the fullest one.
-        self._memory = self._memory_most = 0.0
+        self._memory = 0.0
+        # The log grows until the next snapshot, and only whole segments are removed.
+        self._capacity = Capacity(settings.engine.snapshot_bytes + settings.segment_bytes)
         self._admission = admission
         admission.levels = levels.LEAST, settings.newest_level
         self._cluster_clock = ClusterClock()
@@ -235,6 +237,7 @@ class Node:
             starts=lambda: {n: o.boot for n, o in self.machine.requests.origins.items()},
             send=self._send,
             is_connected=self._peers.is_connected,
+            is_promotable=lambda name: name in self._capacity.promotable,
             replace_lost=settings.replace_lost,
             first_id=self._next_question,
         )
@@ -271,11 +274,7 @@ class Node:
             raise errors.NotReady(_DIVERGED)
         if not self._is_member:
             raise errors.NotReady("this node is not a member of the cluster; use another node")
-        if self._memory_most > command.memory_max:
-            raise errors.MemoryFull(
-                f"a node uses {self._memory_most:.0%} of its memory_max; delete jobs or other objects, or "
-                "give all nodes more memory"
-            )
+        self._capacity.check(command)
         pending = self._pending
         if pending.is_full:
             raise errors.Overloaded(
@@ -1351,18 +1350,7 @@ class Node:
             since = "its upgrade was finished"
             raise LevelNotSupported(f"{newest + 1} or higher", since=since, newest=newest)
         self._status_at = now + self.settings.status_every
-        self._storage = self._measure_storage(self.engine)
-        self._memory = self._measure_memory(
-            self.machine.bytes_max + self.engine.journal.size_bytes + _PROCESS_BYTES
-        )
-        was_full = self._memory_most > DATA_MEMORY_MAX
-        self._memory_most = max(self._memory, self._peers.memory(now))
-        if (self._memory_most > DATA_MEMORY_MAX) != was_full:
-            fields = {"share": round(self._memory_most, 2), "share_here": round(self._memory, 2)}
-            logger.warning(
-                "memory available again" if was_full else "memory nearly full: refusing new data",
-                extra=fields,
-            )
+        self._measure_capacity(now)
         interval_s = self._sync_times.measure(now, self.counters.syncs, self.counters.sync_seconds)
         if self._cluster_clock.leads:
             self._note_commit(now, self.engine.applied_index)
@@ -1372,6 +1360,16 @@ class Node:
             self._send_status(peer)
             if founding.founders or self.engine.members is None:
                 self._send(peer, founding)
+
+    def _measure_capacity(self, now: float) -> None:
+        engine, state_bytes = self.engine, self.machine.bytes_max
+        self._storage = self._measure_storage(engine)
+        self._memory = self._measure_memory(
+            state_bytes + engine.journal.size_bytes + _PROCESS_BYTES
+        )
+        reports = self._peers.reports(now, engine.members_index)
+        reports[self.settings.node] = Report(self._memory, self._storage)
+        self._capacity.update(reports, engine.members.voters if engine.members else (), state_bytes)
 
     def _send_status(self, peer: str) -> None:
         engine, settings = self.engine, self.settings

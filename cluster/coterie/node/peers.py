@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from coterie.node.capacity import Report
 from coterie.wire.frames import Status, Storage
 
 
@@ -141,16 +142,19 @@ class Peers:
             if heard.status is not None and peer in self._connected
         }
 
-    def memory(self, now: float) -> float:
-        """Return the used share of the fullest peer, of those that have reported recently."""
-        return max(
-            (
-                heard.status.memory / 1_000
-                for heard in self._heard.values()
-                if heard.status is not None and now - heard.status_at < 2 * self._fresh_for
-            ),
-            default=0.0,
-        )
+    def reports(self, now: float, members_index: int) -> dict[str, Report]:
+        """Return the memory and disk of the peers that have reported recently.
+
+        Args:
+            members_index: log position of the members in force.
+        """
+        return {
+            peer: Report(
+                status.memory / 1_000, status.storage, status.applied_index >= members_index
+            )
+            for peer, heard in self._heard.items()
+            if (status := heard.status) is not None and now - heard.status_at < 2 * self._fresh_for
+        }
 
     def statuses(
         self,

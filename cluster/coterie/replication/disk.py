@@ -145,7 +145,8 @@ class OsDisk:
                 "two nodes cannot share a data directory; stop the other node first"
             ) from error
         os.ftruncate(self._lock, 0)
-        os.pwrite(self._lock, f"{os.getpid()}\n".encode("ascii"), 0)
+        with contextlib.suppress(OSError):  # The disk may be full until the node has cleaned up.
+            os.pwrite(self._lock, f"{os.getpid()}\n".encode("ascii"), 0)
 
     @property
     def path(self) -> pathlib.Path:

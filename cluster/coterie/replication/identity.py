@@ -87,6 +87,10 @@ class Identity:
             )
         else:
             stored = _Stored(cluster, node, fresh_unique, 0, format=_FORMAT)
+        # Before the first write, because an unfinished snapshot may have filled the disk.
+        for name in names:
+            if name.startswith("snapshot-") and name.endswith(".tmp"):
+                disk.unlink(name)
         stored.boot += 1
         stored.history.append(f"{stored.boot:010}-{(start or fresh_unique)[:8]}")
         del stored.history[:-_HISTORY_MAX]

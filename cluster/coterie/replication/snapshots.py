@@ -37,6 +37,8 @@ SYNC_EVERY_BYTES: Final = 1 << 20
 """A long file is synced in small parts, because a sync of the journal waits for other writes to the disk."""
 
 _PIECE_BYTES: Final = 1 << 20
+JOURNAL_ROOM_BYTES: Final = 8 << 20
+"""Space that snapshots leave free: if the journal cannot be written, the process ends."""
 _VERSION: Final = 2
 _MAGIC: Final = b"COTERIES"
 _END: Final = 0xFFFFFFFF
@@ -175,6 +177,7 @@ class SnapshotStore:
             head: its size and CRC are ignored; those of the result are correct.
 
         Raises:
+            SnapshotRefused: the disk is nearly full; the file is removed.
             DiskFailed: a disk operation failed. Exceptions of `chunks` are passed on, and the file
                 is removed.
         """
@@ -182,7 +185,7 @@ class SnapshotStore:
         name = _dump_name(head)
         file = self._disk.create(name)
         try:
-            return write_snapshot(file, head, chunks)
+            return write_snapshot(file, head, map(self._fitting, chunks))
         except DiskFailed:
             raise
         except Exception:
@@ -221,11 +224,7 @@ class SnapshotStore:
             raise SnapshotRefused(
                 f"snapshot of entry {snapshot.index}: the latest one includes entry {latest.index}"
             )
-        free_bytes = self._disk.free_bytes()
-        if snapshot.size > free_bytes:
-            raise SnapshotRefused(
-                f"snapshot of {snapshot.size} bytes: the disk has {free_bytes} bytes free"
-            )
+        self._check_space(snapshot.size)
         name = f"snapshot-{snapshot.index}-{snapshot.term}.received.tmp"
         self._receiving = SnapshotReceiver(self, self._disk, name, snapshot)
         return self._receiving
@@ -244,6 +243,17 @@ class SnapshotStore:
             self._receiving = None
 
     # ---- internal ---------------------------------------------------------------------------
+
+    def _check_space(self, size: int) -> None:
+        free_bytes = self._disk.free_bytes()
+        if size + JOURNAL_ROOM_BYTES > free_bytes:
+            raise SnapshotRefused(
+                f"the snapshot does not fit: the disk has {free_bytes} bytes free"
+            )
+
+    def _fitting(self, chunk: bytes) -> bytes:
+        self._check_space(len(chunk))
+        return chunk
 
     def _install(self, temporary: str, snapshot: SnapshotHead) -> SnapshotHead:
         """Rename a synced file, make the name durable, then remove older snapshots."""

@@ -39,7 +39,7 @@ from coterie.api.jobs import (
     TubeKicked,
     TubePaused,
 )
-from coterie.errors import CoterieError, MemoryFull, ShuttingDown
+from coterie.errors import CoterieError, DiskFull, MemoryFull, ShuttingDown
 from coterie.fronts.beanstalkd import replies, stats
 from coterie.fronts.beanstalkd.parser import BeanstalkdRequest, Parser
 from coterie.fronts.beanstalkd.stats import BeanstalkdStats
@@ -200,7 +200,7 @@ class BeanstalkdConnection:
 
     def _error_reply(self, error: CoterieError) -> bytes:
         """Return the reply to a request that the cluster has not answered."""
-        if isinstance(error, MemoryFull):
+        if isinstance(error, MemoryFull | DiskFull):
             return replies.OUT_OF_MEMORY
         if error.definite and not isinstance(error, ShuttingDown):
             return replies.INTERNAL_ERROR

@@ -1,0 +1,67 @@
+"""A node on a small file system that really fills up."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from jepsen.progress import until
+from tests.integration.cluster import Cluster, Reply, started
+
+pytestmark = pytest.mark.long
+
+SETTINGS = {"snapshot_bytes": "2MiB", "segment_bytes": "1MiB"}
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Iterator[Path]:
+    """Return the folder for a cluster in which n1 has a disk of 32 MiB."""
+    (disk := tmp_path / "disk").mkdir()
+    script = f"mount -t tmpfs -o size=32m tmpfs {disk} && echo mounted && cat"
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+        assert owner.stdout is not None
+        if not owner.stdout.readline():
+            pytest.skip("this user cannot mount a file system")
+        folder = tmp_path / "cluster"
+        for name in ("n2", "n3"):
+            (folder / name).mkdir(parents=True)
+        (folder / "n1").symlink_to(f"/proc/{owner.pid}/root{disk}")
+        yield folder
+
+
+async def put(cluster: Cluster) -> Reply:
+    return await cluster.ask("n2", "POST", "/v1/tubes/t/jobs", {"body": "x" * 60_000})
+
+
+async def test_jobs_until_the_disk_is_full(folder: Path) -> None:
+    """Then the nodes refuse jobs and continue to run, until some are deleted."""
+    async with started(folder, **SETTINGS) as cluster:
+        jobs = []
+        while (reply := await put(cluster)).status == 201:
+            jobs.append(reply.body["job"])
+            cluster.check_none_crashed()
+            # Nodes report their disks twice a second, which is too rarely for such a small one.
+            await asyncio.sleep(0.01)
+        assert (reply.status, reply.code) == (507, "disk_full")
+        assert "node n1" in reply.body["detail"]
+        for job in jobs:
+            assert (await cluster.ask("n3", "DELETE", f"/v1/jobs/{job}")).status < 300
+
+        async def is_accepted() -> bool:
+            return (await put(cluster)).status == 201
+
+        await until(is_accepted, "a job is accepted")
+        await cluster.agree()
+
+
+async def test_a_node_starts_after_a_snapshot_has_filled_its_disk(folder: Path) -> None:
+    async with started(folder, **SETTINGS) as cluster:
+        await cluster.kill9("n1")
+        with pytest.raises(OSError, match="No space left"):
+            (folder / "n1" / "snapshot-9-1.dump.tmp").write_bytes(bytes(32 << 20))
+        await cluster.make_whole()

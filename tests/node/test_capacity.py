@@ -1,0 +1,79 @@
+"""Nodes whose memory or disk is nearly full."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+
+from coterie import errors
+from coterie.api.batch import Batch
+from coterie.api.jobs import DeleteJob, PutJob
+from coterie.api.sessions import KeepAlive
+from coterie.wire.frames import MembersRequest, Storage
+from tests.node.nodes import Ask, Make, Nodes
+
+PUT = PutJob("t", b"x")
+MB = 1 << 20
+
+
+def fill(nodes: Nodes, name: str, error: type[Exception], share: float) -> None:
+    """Let a node report that it uses or needs this share of its memory or free disk space."""
+    if error is errors.MemoryFull:
+        nodes.memory[name] = share
+    else:
+        nodes.storage[name] = Storage(1_000 * MB, int(72 * MB / share), 0, None, None)
+    nodes.run(2.0)
+
+
+def change(nodes: Nodes, action: str, name: str) -> None:
+    ask = Ask("a")
+    nodes["a"].change_members(MembersRequest(0, action, name), ask.take)
+    nodes.answer(ask)
+
+
+@pytest.mark.parametrize("error", [errors.MemoryFull, errors.DiskFull])
+@pytest.mark.parametrize(("share", "is_open"), [(0.85, True), (0.95, False)])
+def test_a_full_voter_stops_growth_on_all_nodes(
+    make: Make, error: type[Exception], share: float, is_open: bool
+) -> None:
+    """Above 80 %, jobs are refused, and above 90 % locks. Commands that free space are accepted."""
+    nodes = make()
+    nodes.elect()
+    session = nodes.session("c")
+    fill(nodes, "b", error, share)
+    for name, command in (("b", PUT), ("c", Batch((KeepAlive(session), PUT)))):
+        with pytest.raises(error, match="node b "):
+            nodes.submit(name, command)
+    with contextlib.nullcontext() if is_open else pytest.raises(error):
+        nodes.acquire("c", session, "x")
+    nodes.answer(nodes.submit("c", Batch((KeepAlive(session), DeleteJob(1)))))
+    fill(nodes, "b", error, 0.5)
+    nodes.answer(nodes.submit("c", PUT))
+
+
+@pytest.mark.parametrize("error", [errors.MemoryFull, errors.DiskFull])
+def test_a_full_learner_stops_nothing(make: Make, error: type[Exception]) -> None:
+    """It becomes a voter only when it has enough space."""
+    nodes = make()
+    engine = nodes.elect().engine
+    change(nodes, "demote", "c")
+    fill(nodes, "c", error, 0.95)
+    change(nodes, "promote", "c")
+    nodes.run(2.0)
+    for name in nodes.names:
+        nodes.answer(nodes.submit(name, PUT))
+    assert engine.members.voters == ("a", "b")
+    fill(nodes, "c", error, 0.5)
+    assert engine.members.voters == ("a", "b", "c")
+
+
+def test_a_full_cluster_gets_a_new_voter(make: Make) -> None:
+    """All nodes have the same state, so the replacement of a lost one is as full as the others."""
+    nodes = make()
+    engine = nodes.elect().engine
+    change(nodes, "demote", "c")
+    for name in nodes.names:
+        fill(nodes, name, errors.MemoryFull, 0.85)
+    change(nodes, "promote", "c")
+    nodes.until(lambda: "c" in engine.members.voters)
