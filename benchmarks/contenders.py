@@ -279,11 +279,13 @@ class Coterie(Contender):
             *("--listen", f"127.0.0.1:{self.peer_ports[number]}"),
             *("--peers", peers),
             *("--front-beanstalkd", f"127.0.0.1:{self._job_ports[number]}"),
-            *("--bootstrap", "on"),
+            *("--bootstrap", "on"),  # For checkouts from before `coterie init`.
         )
 
     def look(self, number: int) -> Seen | None:
         said = self.ask(number, "GET", "/v1/cluster")
+        if said["cluster_id"] is None and number == 0:
+            self.ask(number, "POST", "/v1/cluster/init", b"{}")
         if said["leader"] is None or not said["ready"]:
             return None
         return Seen(said["node"], said["leader"], said["applied"])

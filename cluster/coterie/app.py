@@ -144,7 +144,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         disk=disk,
         dumper=ForkDumper,
         listen=(config.listen.host, config.listen.port),
-        dial={name: (at.host, at.port) for name, at in config.peers.items()},
+        connect_to={address: str(proxy) for address, proxy in config.connect_to.items()},
         secrets=known.keys,
         on_fatal=_die,
         rng=random.Random(secrets.randbits(64)),
@@ -293,7 +293,6 @@ def _settings(config: Config) -> NodeSettings:
         node=config.node,
         peers={name: str(address) for name, address in config.peers.items()},
         address=str(config.advertise_listen),
-        bootstrap=config.bootstrap,
         replace_lost=config.replace_lost,
         http=config.advertise_http,
         version=__version__,
@@ -440,10 +439,13 @@ async def _keep_current(
 def _die(error: BaseException) -> None:
     """End the process immediately: its memory may contain data that is not on disk."""
     is_old = isinstance(error, LevelNotSupported)
+    is_copy = isinstance(error, IdentityMismatch)
     if is_old:
         log.critical("this node stops until it is upgraded", reason=str(error))
+    elif is_copy:
+        log.critical("this node stops until it is replaced", reason=str(error))
     else:
         log.critical("fatal error: this node stops", exc_info=error)
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(EXIT_DATA if is_old else EXIT_FATAL)
+    os._exit(EXIT_DATA if is_old or is_copy else EXIT_FATAL)

@@ -19,7 +19,7 @@ class System:
         arguments: arguments for Python, before `--config FILE`.
         environ: additional environment variables.
         words: command line options that select this system.
-        has_probes: it supports `/readyz` and reads of locks, like Coterie.
+        has_probes: it supports `init`, `/readyz` and reads of locks, like Coterie.
     """
 
     name: str

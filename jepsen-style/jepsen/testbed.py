@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
 import shutil
 import signal
@@ -32,7 +31,7 @@ import msgspec
 
 import coterie
 from coterie.cli import processes
-from coterie.cli.local import HOST, LocalCluster, LocalMember
+from coterie.cli.local import HOST, LocalCluster, LocalMember, as_toml
 from coterie.node.config import Address
 from jepsen.ports import claimed_ports
 from jepsen.preload.clock import NodeClock, clear_after
@@ -275,18 +274,17 @@ class Testbed(LocalCluster):
         }
 
     def prepare(self, *, log_level: str = "info") -> None:
-        """Write the settings, with the links as addresses of the peers."""
+        """Write the settings, with the links as proxies for the peers."""
         super().prepare(log_level=log_level)
         for name in self.members:
             file = self._settings_file(name)
             table = tomllib.loads(file.read_text(encoding="utf-8")) | self._settings_of_all
-            peers: dict[str, str] = table.pop("peers")
-            for (source, target), link in self.peers.items():
-                if source == name:
-                    peers[target] = str(Address(*link.address))
-            lines = [f"{key} = {json.dumps(value)}" for key, value in table.items()]
-            lines += ["[peers]", *(f'{peer} = "{at}"' for peer, at in peers.items())]
-            file.write_text("\n".join(lines) + "\n", encoding="utf-8")
+            table["connect_to"] = {
+                str(self.members[target].listen): str(Address(*link.address))
+                for (source, target), link in self.peers.items()
+                if source == name
+            }
+            file.write_text(as_toml(table), encoding="utf-8")
             self.disks[name].prepare()
             self.clocks[name].prepare()
 
@@ -820,6 +818,8 @@ async def opened(
             async with bed:
                 bed.prepare()
                 await bed.start()
+                if system.has_probes:
+                    await bed.init(within_s=STILL_S)
                 await bed.until_served()
                 # Spare nodes are members at first, so that every node has its own link to each other one.
                 for name in bed.names[nodes:]:

@@ -36,7 +36,7 @@ class SoloNode:
         use_clock(self._clock)
         identity = Identity.open(self._disk, cluster="solo", node="n1", fresh_unique="0" * 32)
         self.node = Node(
-            NodeSettings(node="n1", bootstrap=True),
+            NodeSettings(node="n1", listen_first=0.0),
             admission=Admission(identity, (b"secret",)),
             disk=self._disk,
             clock=self._clock,
@@ -48,7 +48,9 @@ class SoloNode:
         )
 
     def lead(self) -> None:
-        """Advance the clock until the node is the leader."""
+        """Advance the clock until the node is the leader; an empty one founds its cluster first."""
+        if self.node.engine.members is None:
+            self.node.init(None, lambda _reply: None)
         for _ in range(100):
             self.advance(STEP_MS)
             if self.node.status().ready:

@@ -1,7 +1,7 @@
 """A cluster of real processes for tests, with faults: killed, paused and disconnected nodes.
 
 Each node keeps its ports while it is down. Connections between nodes can pass through toxiproxy;
-then the nodes get the addresses of the proxy.
+then the nodes get the addresses of the proxy in `connect_to`.
 
 The tests of a module share a cluster, because starting one takes longer than most tests. Each test
 begins with `make_whole`.
@@ -25,7 +25,7 @@ from typing import Any
 import aiohttp
 
 from coterie.cli import processes
-from coterie.cli.local import HOST, LocalCluster, LocalMember
+from coterie.cli.local import HOST, LocalCluster, LocalMember, as_toml
 from coterie.client.aio import Client
 from coterie.client.core import Policy, path_of
 from coterie.client.responses import ClusterState
@@ -170,6 +170,8 @@ class Cluster(LocalCluster):
         _clusters.append(self)
         self.prepare()
         await self.start()
+        if not self._extra.get("bootstrap"):  # Release 0.2.0 needs it, and has no init.
+            await self.init(within_s=CALL_S)
         await self.until_ready()
         return self
 
@@ -192,13 +194,11 @@ class Cluster(LocalCluster):
         """Change settings of a node; they apply from its next start on."""
         file = self.folder / f"{name}.toml"
         table = tomllib.loads(file.read_text(encoding="utf-8")) | self._extra | settings
-        peers: dict[str, str] = table.pop("peers")
         for (source, target), link in self.links.items():
             if source == name:
-                peers[target] = str(Address(*link.address))
-        lines = [f"{key} = {json.dumps(value)}" for key, value in table.items()]
-        lines += ["[peers]", *(f'{peer} = "{at}"' for peer, at in peers.items())]
-        file.write_text("\n".join(lines) + "\n", encoding="utf-8")
+                proxies = table.setdefault("connect_to", {})
+                proxies.setdefault(str(self.members[target].listen), str(Address(*link.address)))
+        file.write_text(as_toml(table), encoding="utf-8")
 
     async def start_new(self, name: str) -> LocalMember:
         """Start a node with an empty data folder. It belongs to no cluster yet."""
@@ -208,7 +208,7 @@ class Cluster(LocalCluster):
         self.members[name], self.lines[name] = member, []
         file = self.folder / f"{name}.toml"
         file.write_text(self._settings(name, "info"), encoding="utf-8")
-        self.configure(name, bootstrap=False)
+        self.configure(name)
         await self.start(name)
         return member
 

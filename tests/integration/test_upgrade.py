@@ -16,7 +16,9 @@ from tests.integration.releases import install_last
 async def test_upgrade_the_last_release_under_load_and_go_back(tmp_path: Path) -> None:
     """No lock has two holders, and going back is possible until the upgrade is finished."""
     release = install_last(tmp_path / "release")
-    async with started(tmp_path / "cluster", source=release, snapshot_entries=100) as cluster:
+    # This version also starts with the settings of the release.
+    settings = {"snapshot_entries": 100, "bootstrap": True}
+    async with started(tmp_path / "cluster", source=release, **settings) as cluster:
         session = await cluster.open_session("n1")
         other = await cluster.open_session("n2")
         await cluster.granted("n1", "orders", session)

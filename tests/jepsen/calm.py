@@ -21,6 +21,7 @@ from coterie.replication.identity import Identity
 from coterie.replication.snapshots import InlineDumper
 from jepsen.history import Recorder
 from jepsen.workloads import Arena
+from tests.node.drivers import found
 
 SLOTS = 4
 GATEWAYS = ("n1", "n2", "n3")
@@ -34,14 +35,13 @@ async def calm_cluster(folder: Path) -> AsyncIterator[dict[str, str]]:
     driver = Driver(
         NodeSettings(
             node="n1",
-            bootstrap=True,
+            listen_first=0.0,
             engine=EngineSettings(heartbeat=0.05, election_min=0.2, election_max=0.3),
         ),
         identity=identity,
         disk=disk,
         dumper=InlineDumper,
         listen=("127.0.0.1", 0),
-        dial={},
         secrets=(b"calm",),
         on_fatal=_fail,
         rng=random.Random(7),
@@ -52,6 +52,7 @@ async def calm_cluster(folder: Path) -> AsyncIterator[dict[str, str]]:
         for gateway in gateways:
             await gateway.start("127.0.0.1", 0)
         await driver.start()
+        await found(driver)
         addresses = [gateway.addresses[0] for gateway in gateways]
         yield {
             name: f"http://{host}:{port}"

@@ -71,13 +71,17 @@ class Trio:
             listen = self.take(name)
         driver = Driver(
             NodeSettings(
-                node=name, peers=peers, bootstrap=True, engine=SETTINGS, segment_bytes=1 << 16
+                node=name,
+                peers=peers,
+                address=f"127.0.0.1:{self.ports[name]}",
+                listen_first=0.0,
+                engine=SETTINGS,
+                segment_bytes=1 << 16,
             ),
             identity=identity,
             disk=self.disks[name],
             dumper=InlineDumper,
             listen=listen,
-            dial={other: ("127.0.0.1", self.ports[other]) for other in peers},
             secrets=(SECRET,),
             on_fatal=lambda error: self.fatal.append((name, error)),
             rng=random.Random(f"{name} {identity.boot}"),
@@ -85,6 +89,10 @@ class Trio:
         self.drivers[name] = driver
         await driver.start()
         return driver
+
+    async def init(self) -> None:
+        """Found the cluster; all nodes must run."""
+        await found(self["a"])
 
     def take(self, name: str) -> socket.socket:
         """Return a socket bound to a node's port, for use by another server."""
@@ -137,6 +145,14 @@ class Trio:
         return opened.session
 
 
+async def found(driver: Driver) -> None:
+    """Found a cluster at an empty node."""
+    replies: list[Reply] = []
+    driver.node.init(None, replies.append)
+    await until(lambda: replies)
+    assert isinstance(replies[0], RequestAnswered), replies
+
+
 @asynccontextmanager
 async def trio(disks: dict[str, Disk] | None = None) -> AsyncIterator[Trio]:
     """Start three drivers and wait until they are level; stop them at the end."""
@@ -144,6 +160,7 @@ async def trio(disks: dict[str, Disk] | None = None) -> AsyncIterator[Trio]:
     try:
         for name in three.names:
             await three.start(name)
+        await three.init()
         await until(three.is_level)
         yield three
     finally:

@@ -23,9 +23,10 @@ from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
 from coterie.replication.engine import EngineSettings
 from coterie.replication.identity import Identity
+from coterie.replication.journal import Journal
 from coterie.replication.snapshots import InlineDumper
 from coterie.wire.frames import Storage
-from tests.replication.group import Network, Packet, founders_of, library_clock
+from tests.replication.group import Network, Packet, add_founders, founders_of, library_clock
 from tests.simulation.disk import SimDisk
 
 WALL_MS = 1_700_000_000_000
@@ -77,6 +78,9 @@ class Ask:
 class Nodes(Network):
     """Nodes a, b, c with simulated disks.
 
+    Args:
+        empty: the nodes belong to no cluster until `init`.
+
     Attributes:
         newest: the newest feature level that each node reads after its next start.
     """
@@ -88,12 +92,13 @@ class Nodes(Network):
         seed: int = 0,
         engine: EngineSettings | None = None,
         newest: int | dict[str, int] = levels.LEVEL,
-        bootstrap: bool = False,
+        empty: bool = False,
         **settings: Any,
     ) -> None:
         super().__init__(size)
         self.newest = dict.fromkeys(self.names, newest) if isinstance(newest, int) else newest
-        self._bootstrap = bootstrap
+        self._empty = empty
+        self.admissions: dict[str, Admission] = {}
         self.disks = {name: SimDisk(random.Random(f"{seed} {name}")) for name in self.names}
         self.nodes: dict[str, Node] = {}
         self.wakes = dict.fromkeys(self.names, 0)
@@ -125,6 +130,12 @@ class Nodes(Network):
         assert name not in self.nodes, f"{name} runs already"
         disk = self.disks[name]
         identity = Identity.open(disk, cluster="test", node=name, fresh_unique=f"disk of {name}")
+        if identity.boot == 1 and not self._empty:
+            journal = Journal.open(disk, segment_bytes=1 << 16, on_used=identity.learn_segment)
+            add_founders(journal, founders_of(self.names, "disk of "))
+            journal.sync()
+            journal._destroy()
+        self.admissions[name] = Admission(identity, (b"secret",))
 
         def wake() -> None:
             self.wakes[name] += 1
@@ -147,15 +158,13 @@ class Nodes(Network):
             NodeSettings(
                 node=name,
                 peers=dict.fromkeys((other for other in self.names if other != name), ""),
-                founders=None if self._bootstrap else founders_of(self.names, "disk of "),
-                bootstrap=self._bootstrap,
                 http=f"http://{name}",
                 engine=self._engine,
                 segment_bytes=1 << 16,
                 newest_level=self.newest[name],
                 **self._settings,
             ),
-            admission=Admission(identity, (b"secret",)),
+            admission=self.admissions[name],
             disk=disk,
             clock=clock,
             wall_ms=lambda: self.wall_ms() + self.wall_ahead_ms[name],
@@ -190,7 +199,8 @@ class Nodes(Network):
         self.nodes[source].disconnected(target)
 
     def arrive(self, packet: Packet) -> None:
-        self.nodes[packet.target].receive(packet.source, packet.frame)
+        sender = self.admissions[packet.source].hello(packet.target)
+        self.nodes[packet.target].receive(sender, packet.frame)
 
     def receiving(self, source: str, target: str) -> None:
         self.nodes[target].receiving(source)
@@ -226,6 +236,12 @@ class Nodes(Network):
             node.engine.leader == leader and node.engine.last_index == node.applied_index == last
             for node in self.nodes.values()
         )
+
+    def init(self, name: str = "a") -> None:
+        """Found the cluster at an empty node."""
+        ask = Ask(name)
+        self.nodes[name].init(None, ask.take)
+        self.answer(ask)
 
     def elect(self, name: str = "a") -> Node:
         """Make one node the leader, with all nodes level."""

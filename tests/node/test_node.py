@@ -1570,7 +1570,7 @@ def test_an_invalid_frame_is_counted_and_ignored(make: Make) -> None:
     nodes = make()
     nodes.elect("a")
     for frame in (b"", b"\x00", b"\x83\x18\x63\x00\x00", b"\x80\x04\x95."):
-        nodes["b"].receive("a", frame)
+        nodes["b"].receive(nodes.admissions["a"].hello("b"), frame)
     nodes.run(0.1)
     assert nodes["b"].counters.frames_refused == 4
     nodes.session("b")
@@ -1617,7 +1617,7 @@ def test_frames_that_come_while_the_disk_is_slow_take_bounded_memory(make: Make)
     nodes = make(inbox_bytes_max=10_000)
     nodes.elect("a")
     for _ in range(100):
-        nodes["b"].receive("a", b"\xff" * 1_000)
+        nodes["b"].receive(nodes.admissions["a"].hello("b"), b"\xff" * 1_000)
     nodes.step()
     assert nodes["b"].counters.frames_refused == 10
     nodes.session("b")

@@ -156,7 +156,8 @@ def test_a_new_cluster_has_the_newest_level(make: Make) -> None:
 
 def test_a_new_cluster_has_the_newest_level_before_its_first_client(make: Make) -> None:
     """The leader raises the level as soon as it leads, because clients may use new features."""
-    nodes = make(newest=2, bootstrap=True)
+    nodes = make(newest=2, empty=True)
+    nodes.init()
     nodes.until(lambda: nodes.leader is not None and nodes[nodes.leader].status().ready)
     assert nodes.leader is not None
     session = nodes.session(nodes.leader)
@@ -164,20 +165,19 @@ def test_a_new_cluster_has_the_newest_level_before_its_first_client(make: Make) 
     nodes.answer(nodes.submit(nodes.leader, AcquireLock(session, "a", note="deploy 812")))
 
 
-def test_a_new_cluster_has_the_newest_level_although_its_clients_were_faster(make: Make) -> None:
-    """The leader may learn the version of a node later."""
-    nodes = make(newest=2, bootstrap=True)
-    late = nodes.drop(lambda packet: isinstance(packet.message, Status))
-    nodes.until(lambda: nodes.leader is not None)
+def test_a_new_cluster_has_the_newest_level_without_a_status(make: Make) -> None:
+    """The founder knows the versions of all nodes before their first status."""
+    nodes = make(newest=2, empty=True)
+    nodes.drop(lambda packet: isinstance(packet.message, Status))
+    nodes.init()
     nodes.session("a")
-    assert nodes["a"].status().level == 1
-    late.end()
-    nodes.until(lambda: nodes["c"].status().level == 2)
+    assert nodes["a"].status().level == 2
 
 
 def test_a_cluster_with_an_earlier_founder_is_upgraded_like_any_other(make: Make) -> None:
     """The earlier version can take part, and new features wait for the end of the upgrade."""
-    nodes = make(newest={"a": 1, "b": 2, "c": 2}, bootstrap=True)
+    nodes = make(newest={"a": 1, "b": 2, "c": 2}, empty=True)
+    nodes.init()
     nodes.until(nodes.is_level)
     nodes.session("a")
     nodes.run(10.0)
@@ -210,11 +210,11 @@ def test_messages_of_a_later_version_are_ignored(make: Make) -> None:
     nodes = make()
     nodes.elect("a")
     nodes.run(0.1)
-    nodes["b"].receive("a", cbor.encode([22, 7, "a new field"]))
+    nodes["b"].receive(nodes.admissions["a"].hello("b"), cbor.encode([22, 7, "a new field"]))
     nodes["b"].round()
     assert nodes["b"].counters.frames_refused == 0
     for _ in range(30):
-        nodes["b"].receive("c", cbor.encode([99, "a new message"]))
+        nodes["b"].receive(nodes.admissions["c"].hello("b"), cbor.encode([99, "a new message"]))
         nodes["b"].round()
     assert nodes["b"].counters.frames_refused == 30
     assert [node.state for node in nodes["b"].status().nodes] == ["leader", "follower", "follower"]

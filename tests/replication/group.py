@@ -19,13 +19,14 @@ from typing import Any
 from pysyncobj import syncobj
 
 from coterie.replication.application import ProposalResult
+from coterie.replication.base import MEMBERS
 from coterie.replication.engine import Engine, EngineSettings, use_clock
 from coterie.replication.journal import Journal
 from coterie.replication.snapshots import Dump, InlineDumper, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.frames import PeerMessage, RaftMessage, SnapshotHead
 from coterie.wire.members import Member as ClusterMember
-from coterie.wire.members import Members
+from coterie.wire.members import Members, encode_members
 from tests.simulation.disk import SimDisk, Stopped
 
 STEP_S = 0.002
@@ -515,11 +516,13 @@ class Group(Network):
         member.disk.on_sync = lambda _: member.doings.append("sync")
         store = SnapshotStore(member.disk)
         dumper = ManualDumper(store)
+        journal = Journal.open(member.disk, segment_bytes=self._segment_bytes, reserve=False)
+        if name not in self._wiped and store.latest is None:
+            add_founders(journal, self.founders)
         engine = Engine(
             node=name,
             identity=self.identities.get(name, ""),
-            founders=None if name in self._wiped else self.founders,
-            journal=Journal.open(member.disk, segment_bytes=self._segment_bytes, reserve=False),
+            journal=journal,
             snapshots=store,
             dumper=dumper,
             application=machine,
@@ -622,6 +625,12 @@ def founders_of(names: Iterable[str], prefix: str = "") -> Members:
     it, any data folder is accepted.
     """
     return Members("cluster", {n: ClusterMember("", prefix and prefix + n) for n in names})
+
+
+def add_founders(journal: Journal, founders: Members) -> None:
+    """Give an empty journal the first entry that release 0.2.0 wrote on all founders."""
+    if not journal:
+        journal.add(MEMBERS + encode_members(founders), 1, 0)
 
 
 def numbered(count: int, prefix: str = "p") -> list[bytes]:

@@ -14,14 +14,14 @@ from typing import Any
 from coterie.api.sessions import OpenSession
 from coterie.errors import CoterieError
 from coterie.node.pending import RequestAnswered, RequestFailed
-from coterie.wire.frames import MembersRequest
 from tests.simulation.network import MS, SECOND
 from tests.simulation.world import Call, Host, World
 
 Nemesis = Generator[int, None, None]
+Fault = Callable[[World, random.Random], Nemesis]
 
 
-def run(world: World, until_us: int) -> Nemesis:
+def run(world: World, until_us: int, faults: Mapping[str, Fault]) -> Nemesis:
     """Run random faults with the weights of the plan until the time is over."""
     rng = world.lots("faults")
     names = sorted(world.plan.faults)
@@ -34,7 +34,7 @@ def run(world: World, until_us: int) -> Nemesis:
         if world.now_us >= until_us:
             return
         name = rng.choices(names, weights)[0]
-        world.spawn(FAULTS[name](world, rng), lane=40)
+        world.spawn(faults[name](world, rng), lane=40)
 
 
 def heal(world: World) -> None:
@@ -48,7 +48,6 @@ def heal(world: World) -> None:
         host.sync_us = (20, 400)
         host.wall_ahead_ms = 0
         host.resume()
-        host.set_right()
         if host.newest == 1 and world.timeline.raised_us is not None:
             # The others refuse its version.
             host.upgrade()
@@ -58,7 +57,7 @@ def heal(world: World) -> None:
 # ---- selection ------------------------------------------------------------------------------
 
 
-def _victim(world: World, rng: random.Random) -> Host:
+def victim(world: World, rng: random.Random) -> Host:
     """Return a random node, and in half of the cases the leader."""
     leader = world.leader()
     if leader is not None and rng.random() < 0.5:
@@ -70,7 +69,7 @@ def _power(world: World, rng: random.Random) -> bool:
     return not world.plan.kill_only and rng.random() < 0.6
 
 
-def _down_us(rng: random.Random) -> int:
+def down_us(rng: random.Random) -> int:
     """Return how long a node is down. In half of the cases, it restarts before others notice."""
     return rng.randrange(1 * MS, rng.choice((60 * MS, 3 * SECOND)))
 
@@ -91,9 +90,9 @@ def _pairs(world: World) -> list[tuple[str, str]]:
 
 def crash(world: World, rng: random.Random) -> Nemesis:
     """Kill a process, with or without a power loss."""
-    host = _victim(world, rng)
+    host = victim(world, rng)
     host.kill(power=_power(world, rng))
-    yield _down_us(rng)
+    yield down_us(rng)
     host.start()
 
 
@@ -108,7 +107,7 @@ def crash_most(world: World, rng: random.Random) -> Nemesis:
             yield rng.randrange(1, 30 * MS)
     rng.shuffle(hosts)
     for host in hosts:
-        yield _down_us(rng) // 2
+        yield down_us(rng) // 2
         host.start()
 
 
@@ -124,7 +123,7 @@ def crash_in_election(world: World, rng: random.Random) -> Nemesis:
         host.kill(power=_power(world, rng))
         yield rng.randrange(100, 2 * MS)
         host.start()
-    yield _down_us(rng)
+    yield down_us(rng)
     for host in world.hosts.values():
         host.start()
 
@@ -133,7 +132,7 @@ def swap_version(world: World, rng: random.Random) -> Nemesis:
     """Restart a node with the other version."""
     host = world.hosts[rng.choice(world.names)]
     host.kill(power=_power(world, rng))
-    yield _down_us(rng)
+    yield down_us(rng)
     if not host.is_up:
         host.install(3 - host.newest)
         host.start()
@@ -144,7 +143,7 @@ def finish_upgrade(world: World, rng: random.Random) -> Nemesis:
     for host in world.hosts.values():
         if host.newest == 1 and rng.random() < 0.8:
             host.kill(power=False)
-            yield _down_us(rng)
+            yield down_us(rng)
             if not host.is_up:
                 host.install(2)
                 host.start()
@@ -159,7 +158,7 @@ def finish_upgrade(world: World, rng: random.Random) -> Nemesis:
 
 def pause(world: World, rng: random.Random) -> Nemesis:
     """Pause a process for a while, as garbage collectors and hypervisors do."""
-    host = _victim(world, rng)
+    host = victim(world, rng)
     if host.is_up:
         host.pause(rng.randrange(300 * MS, 3 * SECOND))
     yield 0
@@ -167,7 +166,7 @@ def pause(world: World, rng: random.Random) -> Nemesis:
 
 def slow_disk(world: World, rng: random.Random) -> Nemesis:
     """Make the syncs of a node slow."""
-    host = _victim(world, rng)
+    host = victim(world, rng)
     most_us = rng.choice((20 * MS, 200 * MS, 700 * MS))
     host.sync_us = (most_us // 4, most_us)
     world.say(host.name, f"has a slow disk, up to {most_us // 1000} ms per sync")
@@ -177,7 +176,7 @@ def slow_disk(world: World, rng: random.Random) -> Nemesis:
 
 def wrong_clock(world: World, rng: random.Random) -> Nemesis:
     """Set a wrong wall clock on one or all nodes for a while."""
-    hosts = list(world.hosts.values()) if rng.random() < 0.5 else [_victim(world, rng)]
+    hosts = list(world.hosts.values()) if rng.random() < 0.5 else [victim(world, rng)]
     ahead_ms = rng.choice((90_000, 3_600_000, 366 * 86_400_000)) * rng.choice((1, -1))
     for host in hosts:
         host.wall_ahead_ms = ahead_ms
@@ -200,7 +199,7 @@ def stall(world: World, rng: random.Random) -> Nemesis:
     yield rng.randrange(50 * MS, stall_us)
     leader.sync_us = (20, 400)
     leader.kill(power=_power(world, rng))
-    yield _down_us(rng)
+    yield down_us(rng)
     leader.start()
 
 
@@ -236,7 +235,7 @@ def cut_install(world: World, rng: random.Random) -> Nemesis:
 
 def sick_disk(world: World, rng: random.Random) -> Nemesis:
     """Let the next writes or syncs of a node fail. It must stop, and start after the repair."""
-    host = _victim(world, rng)
+    host = victim(world, rng)
     if not host.is_up:
         return
     kind = rng.choice(("full", "write_fails", "sync_fails"))
@@ -264,7 +263,7 @@ def flip(world: World, rng: random.Random, prefix: str = "") -> Nemesis:
     host = world.hosts[rng.choice(world.names)]
     host.kill(power=_power(world, rng))
     yield rng.randrange(10 * MS, 100 * MS)
-    if host.is_up or host.is_refused or host.flipped is not None:
+    if host.is_up or host.is_refused or host.flipped is not None or host.is_apart:
         world.disks_at_risk -= 1
         return
     try:
@@ -277,7 +276,7 @@ def flip(world: World, rng: random.Random, prefix: str = "") -> Nemesis:
     host.is_flip_at_end = host.disk.is_of_last_write(*host.flipped)
     world.count("flips")
     world.say(host.name, f"has a bit flipped in {host.flipped[0]} at byte {host.flipped[1]}")
-    yield _down_us(rng)
+    yield down_us(rng)
     host.start()
 
 
@@ -289,7 +288,7 @@ def flip_journal(world: World, rng: random.Random) -> Nemesis:
 def transfer(world: World, rng: random.Random) -> Nemesis:
     """Request a leadership transfer from any node to any node, which may be unreachable."""
     leader = world.leader()
-    host = leader if leader is not None and rng.random() < 0.7 else _victim(world, rng)
+    host = leader if leader is not None and rng.random() < 0.7 else victim(world, rng)
     to = rng.choice([*world.names, None])
 
     def on_reply(reply: RequestAnswered | RequestFailed) -> None:
@@ -320,113 +319,6 @@ def hand_over(world: World, rng: random.Random) -> Nemesis:
 
     leader.post("transfer", to, on_reply)
     yield 0
-
-
-# ---- members --------------------------------------------------------------------------------
-
-
-def _ask_for(world: World, rng: random.Random, action: str, name: str, **more: Any) -> None:
-    """Ask a random node for a change of the members."""
-    host = _victim(world, rng)
-    if host.is_up:
-        world.count("changes of members asked")
-        world.say(host.name, f"is asked to {action} {name} {more or ''}")
-        request = MembersRequest(0, action, name, **more)
-        if action == "add":
-            # Until then, the cluster cannot be expected to wait for this version.
-            world.hosts[name].installed_us = world.now_us
-
-        def on_reply(reply: RequestAnswered | RequestFailed) -> None:
-            if isinstance(reply, RequestAnswered):
-                world.count("changes of members")
-
-        host.post("do", lambda node: node.change_members(request, on_reply))
-
-
-def reshape(world: World, rng: random.Random) -> Nemesis:
-    """Add, remove, demote or promote a node, or replace it by another one.
-
-    A node that was removed gets an empty disk, and can be added again.
-    """
-    members = world.members()
-    if members is None:
-        return
-    voters = members.voters
-    for name in sorted(set(world.names) - members.nodes.keys()):
-        host = world.hosts[name]
-        if host.identity in members.removed and not host.is_up:
-            host.wipe()
-            host.start()
-        elif host.identity in members.removed:
-            host.kill(power=False)
-    spare = [
-        name
-        for name in world.names
-        if name not in members.nodes and world.hosts[name].identity not in members.removed
-    ]
-    learners = [name for name in members.nodes if name not in voters]
-    if learners and rng.random() < 0.5:
-        _ask_for(world, rng, "promote", rng.choice(learners))
-    elif spare and rng.random() < 0.6:
-        by = rng.choice((None, rng.choice(voters)))
-        _ask_for(world, rng, "add", rng.choice(spare), address="x:1", by=by)
-    elif len(voters) > 3 and not world.disks_at_risk:
-        _ask_for(world, rng, rng.choice(("remove", "remove", "demote")), rng.choice(voters))
-    yield 0
-
-
-def wipe(world: World, rng: random.Random) -> Nemesis:
-    """Lose the disk of a voter, and replace it. A majority of the disks remains intact."""
-    members = world.committed_members()
-    if members is None or world.disks_at_risk or len(members.voters) < 3:
-        return
-    host = world.hosts[rng.choice(members.voters)]
-    if host.is_refused or host.identity != members.nodes[host.name].identity:
-        return
-    world.disks_at_risk += 1
-    host.kill(power=False)
-    yield _down_us(rng)
-    if host.is_up:
-        world.disks_at_risk -= 1
-        return
-    host.wipe()
-    world.count("wiped")
-    host.start()
-    while True:
-        yield rng.randrange(100 * MS, SECOND)
-        members = world.committed_members()
-        member = None if members is None else members.nodes.get(host.name)
-        if members is not None and (member is None or member.identity == host.identity):
-            if member is None or member.is_voter:
-                break
-        elif member is not None and member.identity:
-            _ask_for(world, rng, "replace", host.name)
-    world.disks_at_risk -= 1
-
-
-def set_back(world: World, rng: random.Random) -> Nemesis:
-    """Run a node for a while on an old copy of its disk, which its peers must refuse."""
-    host = _victim(world, rng)
-    if not host.is_up or host.is_refused or host.flipped is not None or world.disks_at_risk:
-        return
-    host.kill(power=False)
-    copy = host.disk.copy(rng)
-    host.start()
-    yield rng.randrange(SECOND, 4 * SECOND)
-    if not host.is_up or host.admission is None:
-        return
-    start = host.admission.identity.start
-    others = [other for other in world.up() if other is not host]
-    known = [o.admission.identity.latest_start(host.identity) for o in others if o.admission]
-    if known != [start] * (len(world.names) - 1):
-        return  # A node that has not seen the latest start cannot refuse an earlier one.
-    if world.disks_at_risk:
-        return
-    world.disks_at_risk += 1
-    host.set_back(copy)
-    yield rng.randrange(SECOND, 3 * SECOND)
-    host.set_right()
-    world.disks_at_risk -= 1
 
 
 # ---- network --------------------------------------------------------------------------------
@@ -680,7 +572,7 @@ def _show(pairs: list[tuple[str, str]]) -> str:
     return " ".join(f"{a}>{b}" for a, b in pairs)
 
 
-FAULTS: Mapping[str, Callable[[World, random.Random], Nemesis]] = {
+FAULTS: dict[str, Fault] = {
     "crash": crash,
     "crash_most": crash_most,
     "crash_in_election": crash_in_election,
@@ -695,9 +587,6 @@ FAULTS: Mapping[str, Callable[[World, random.Random], Nemesis]] = {
     "sick_disk": sick_disk,
     "flip": flip,
     "flip_journal": flip_journal,
-    "reshape": reshape,
-    "wipe": wipe,
-    "set_back": set_back,
     "transfer": transfer,
     "hand_over": hand_over,
     "away": away,

@@ -51,8 +51,16 @@ ALL_FAULTS: Mapping[str, int] = {
     "cut_install": 6,
 }
 
-# Faults of clusters that have spare nodes.
-MEMBER_FAULTS: Mapping[str, int] = {"reshape": 12, "wipe": 4, "set_back": 2}
+# Faults of clusters that have spare nodes; see operators.py.
+MEMBER_FAULTS: Mapping[str, int] = {
+    "reshape": 12,
+    "wipe": 4,
+    "set_back": 4,
+    "move": 4,
+    "edit_peers": 3,
+    "init_again": 2,
+    "restore_twice": 1,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +121,7 @@ class Plan:
     versions: bool = False
     spares: int = 0
     slow_ends: bool = False
+    faults_while_founding: bool = False
 
     def describe(self) -> str:
         """Return a summary for the head of the trace."""
@@ -128,7 +137,10 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Settings from the command line; None: random. `versions` is the share of seeds with two versions."""
+    """Settings from the command line; None: random.
+
+    `versions` is the share of seeds with two versions, `spares` of those with an operator.
+    """
 
     weather: LinkQuality | None = None
     nodes: int | None = None
@@ -147,6 +159,7 @@ class Profile:
     laws: tuple[str, ...] = ()
     is_swarm: bool = True
     versions: float = 0.0
+    spares: float = 0.4
     slow_ends: bool = False
 
 
@@ -158,6 +171,7 @@ UPGRADES: Mapping[str, int] = {"swap_version": 10, "finish_upgrade": 4}
 
 PROFILES: Mapping[str, Profile] = {
     "mixed": Profile(versions=0.4),
+    "operators": Profile(spares=1.0, versions=0.1, gap_us=(100 * MS, 1_500 * MS)),
     "upgrades": Profile(
         weather=TCP,
         nodes=3,
@@ -340,7 +354,7 @@ def make_plan(
     if queue < 50_000:
         clients, think_us = 3 * clients, think_us // 3
     lull_us = rng.choice((0, 0, 8 * SECOND))
-    spares = 2 if rng.random() < 0.4 and not stock and fixed.faults is None else 0
+    spares = 2 if rng.random() < fixed.spares and not stock and fixed.faults is None else 0
     if spares:
         faults |= MEMBER_FAULTS
     if fixed.faults is not None:
@@ -383,4 +397,5 @@ def make_plan(
         versions=versions,
         spares=spares,
         slow_ends=fixed.slow_ends,
+        faults_while_founding=spares > 0 and rng.random() < 0.2,
     )

@@ -14,6 +14,20 @@ from tests.simulation.run import simulate
 from tests.simulation.trace import Trace
 from tests.simulation.world import Result
 
+_OPERATORS = (
+    "changes of members",
+    "moved",
+    "wiped",
+    "inits refused",
+    "second clusters",
+    "restores",
+    "set back",
+    "copies refused",
+    "copies that no reachable node could detect",
+    "runs broken by such a copy",
+    "bare majorities",
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Job:
@@ -126,7 +140,8 @@ class Summary:
             f"{count['snapshots installed']} snapshots installed\n"
             f"  {count['flips']} bits flipped: {count['refusals']} starts refused, "
             f"{count['flips without effect']} without effect, "
-            f"{count['flips taken for a torn tail']} at the torn end of a journal"
+            f"{count['flips taken for a torn tail']} at the torn end of a journal\n"
+            f"  operators: {', '.join(f'{count[what]} {what}' for what in _OPERATORS)}"
             f"{lines}"
         )
 

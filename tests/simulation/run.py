@@ -24,8 +24,7 @@ from coterie.replication.snapshots import InlineDumper
 from coterie.wire import snapshot
 from coterie.wire.members import Members
 from tests.next_version import next_version
-from tests.replication.group import founders_of
-from tests.simulation import faults, workloads
+from tests.simulation import faults, operators, workloads
 from tests.simulation.clients import Client, Probe
 from tests.simulation.invariants import Entry, Violation
 from tests.simulation.laws import LATE_SESSION_MS, LAWS
@@ -141,10 +140,8 @@ class GuardedBuilder:
         entries = plan.snapshot_entries
         return NodeSettings(
             node=host.name,
-            peers=dict.fromkeys(host.peers, ""),
-            founders=founders_of(host.world.names[: plan.nodes], "unique-")
-            if host.is_founder
-            else None,
+            peers=host.named_peers,
+            address=host.address,
             http=f"{host.name}:7101",
             newest_level=host.newest,
             segment_bytes=4096,
@@ -277,8 +274,12 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     try:
         _run(world, found)
     except Violation as violation:
-        result.invariant, result.detail = violation.invariant, violation.detail
-        result.at_us = world.now_us
+        if world.is_doomed and violation.invariant != "an old copy is refused":
+            # The manual names this case: see "Old copies" in docs/pages/operations.md.
+            world.count("runs broken by such a copy")
+        else:
+            result.invariant, result.detail = violation.invariant, violation.detail
+            result.at_us = world.now_us
         world.say("world", f"VIOLATION {violation}")
     finally:
         if was_enabled:
@@ -305,9 +306,16 @@ def _run(world: World, found: Sequence[Workload]) -> None:
     rng = world.lots("start")
     for host in world.hosts.values():
         world.at(rng.randrange(100 * MS), host.start, lane=host.lane)
+    if not plan.stock:
+        world.spawn(operators.found(world), lane=40)
+        # Otherwise, the faults could prevent it for the whole run, and test nothing else.
+        while not (world.committed or plan.faults_while_founding):
+            if world.now_us > HEAL_US:
+                raise Violation("init founds a cluster", "no members are committed")
+            world.run_until(world.now_us + 10 * LOOK_US)
     clients = [Client(world, number, found) for number in range(plan.clients)]
-    until_us = int(plan.seconds * SECOND)
-    world.spawn(faults.run(world, until_us), lane=40)
+    until_us = world.now_us + int(plan.seconds * SECOND)
+    world.spawn(faults.run(world, until_us, faults.FAULTS | operators.FAULTS), lane=40)
     world.spawn(_watch_replies(world), lane=41)
     world.spawn(_watch_leases(world), lane=42)
     for law in plan.laws:
@@ -320,6 +328,9 @@ def _run(world: World, found: Sequence[Workload]) -> None:
     world.network.calm(CALM)
     world.say("world", "all faults have ended")
     faults.heal(world)
+    if plan.spares:
+        operators.finish_move(world)
+        operators.check_majority(world)
     _settle(world)
 
 

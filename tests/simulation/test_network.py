@@ -7,7 +7,16 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from tests.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule, Network
+from tests.simulation.network import (
+    HARSH,
+    MS,
+    SECOND,
+    TCP,
+    Connection,
+    LinkQuality,
+    MessageRule,
+    Network,
+)
 
 SILENT = replace(TCP, slow=0.0)
 
@@ -40,7 +49,7 @@ class Bench:
             act(*args)
         self.now_us = end_us
 
-    def deliver(self, source: str, target: str, frame: bytes) -> None:
+    def deliver(self, source: str, target: str, hello: None, frame: bytes) -> None:
         self.arrived.append((source, target, frame))
 
     def connected(self, source: str, target: str) -> None:
@@ -49,8 +58,11 @@ class Bench:
     def disconnected(self, source: str, target: str) -> None:
         self.events.append(("down", source, target))
 
-    def admits(self, source: str, target: str) -> bool:
-        return True
+    def is_answered(self, source: str, target: str) -> bool:
+        return target in self.listening
+
+    def dial(self, source: str, target: str) -> Connection:
+        return {}
 
     def is_listening(self, name: str) -> bool:
         return name in self.listening

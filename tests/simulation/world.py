@@ -20,14 +20,19 @@ from coterie.errors import CoterieError
 from coterie.machine.entry import RequestId
 from coterie.machine.events import EventLog
 from coterie.node.pending import RequestAnswered, RequestFailed
-from coterie.replication.admission import Admission
+from coterie.replication.admission import Admission, PeerHello
+from coterie.replication.base import MEMBERS
+from coterie.replication.dialling import Addresses
 from coterie.replication.disk import DiskFailed
 from coterie.replication.engine import EngineSettings
+from coterie.replication.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
+from coterie.replication.identity import IdentityMismatch
 from coterie.wire import frames
-from coterie.wire.members import Members
+from coterie.wire.members import Members, decode_members
+from tests.simulation.copies import OldCopy
 from tests.simulation.disk import SimDisk, Stopped
 from tests.simulation.invariants import RaftInvariants, Replica, Violation
-from tests.simulation.network import MS, SECOND, Network
+from tests.simulation.network import MS, SECOND, Connection, Network
 from tests.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
@@ -57,7 +62,8 @@ class Subject(Protocol):
 
     def disconnected(self, peer: str) -> None: ...
 
-    def receive(self, peer: str, frame: bytes) -> None: ...
+    def receive(self, sender: Any, frame: bytes) -> None:
+        """Receive a frame; the sender is a hello, or the name of a stock node."""
 
     def begin_round(self) -> bool:
         """Run a round until its disk I/O; return whether it must wait for the disk."""
@@ -171,6 +177,12 @@ class Host:
         self.name = name
         self.peers = tuple(n for n in world.names if n != name)
         self.lane = world.names.index(name)
+        self.address = f"{name}:7201"
+        # Its setting `peers`: all founders, or one of them for a node that is added later.
+        founders = world.names[: world.plan.nodes]
+        named = founders if name in founders else [world.lots(f"peers {name}").choice(founders)]
+        self.named_peers = {peer: f"{peer}:7201" for peer in named if peer != name}
+        self.addresses: Addresses = {peer: (f"{peer}:7201",) for peer in self.peers}  # dialled
         self.rng = world.lots(f"host {name}")
         self.disk = SimDisk(world.lots(f"disk {name}"))
         self.disk.on_sync = self._on_sync
@@ -185,9 +197,12 @@ class Host:
         self.subject: Subject | None = None
         self.replica: Replica | None = None
         self.identity = f"unique-{name}"
-        self.is_founder = self.lane < world.plan.nodes
+        self.may_found = False  # an operator has asked it to
+        self.is_apart = (
+            False  # it may belong to a second cluster, so clients and checks leave it alone
+        )
         self.admission: Admission | None = None  # of the process
-        self._current_disk: SimDisk | None = None  # while the node runs on an old copy
+        self.copy: OldCopy | None = None  # of its disk
         self.boot = 0  # number of starts, including failed ones
         self.origin_boot = 0  # counted by the node itself
         self.is_refused = False  # a bit was flipped: the node must not start again
@@ -197,6 +212,7 @@ class Host:
         self.paused_us = 0  # end of the pause
         self.sync_us = (20, 400)  # duration of a sync
         self._inbox: deque[tuple[str, Any, Any]] = deque()
+        self._from_copied: list[tuple[OldCopy, bytes]] = []  # frames of disks that have a copy
         self._calls: list[Call] = []
         self._replies: list[tuple[Call, RequestAnswered | RequestFailed, int]] = []
         self._wake_us = -1  # the only valid wake-up
@@ -227,7 +243,9 @@ class Host:
     def send(self, peer: str, frame: bytes) -> None:
         """Send a message."""
         world = self.world
-        if frame[1] == VOTE_ANSWER_TAG or frame[1] == VOTE_REQUEST_TAG:
+        if self.copy is not None and self.copy.is_in_use:
+            self.copy.sends(frame)
+        elif frame[1] in (VOTE_ANSWER_TAG, VOTE_REQUEST_TAG) and not self.is_apart:
             self._note_vote(peer, frame)
         world.network.send(self.name, peer, frame, world.now_us + self._cost_us)
 
@@ -258,6 +276,11 @@ class Host:
         """Return whether the process is paused or waits for its disk."""
         return self.is_paused or self._is_syncing or self._busy_us > self.world.now_us
 
+    @property
+    def is_copy(self) -> bool:
+        """Return whether it has an old copy of its disk."""
+        return self.copy is not None and self.copy.is_in_use
+
     def install(self, newest: int) -> None:
         """Install another version, which reads this level."""
         self.newest, self.installed_us = newest, self.world.now_us
@@ -266,8 +289,7 @@ class Host:
 
     def upgrade(self) -> None:
         """Stop the process, and install the later version."""
-        if self.subject is not None:
-            self._end(power=False)
+        self.stop()
         self.install(2)
 
     def _is_too_old(self, error: LevelNotSupported) -> None:
@@ -304,6 +326,8 @@ class Host:
             self._is_too_old(error)
             return
         except Exception as error:
+            if self.is_copy and isinstance(error, IdentityMismatch):
+                return
             if self.flipped is None or type(error).__name__ not in CLEAN_REFUSALS:
                 raise Violation(
                     "a node can restart",
@@ -316,7 +340,7 @@ class Host:
             self.disk.crash(power=False)
             return
         world.say(self.name, f"starts, boot {self.boot}")
-        if self._current_disk is not None:
+        if self.is_copy or self.is_apart:
             self.replica = None  # Its promises are not those of the node.
         if self.flipped is not None:
             self._check_flipped()
@@ -358,58 +382,47 @@ class Host:
         """Replace the disk of a node that is down by an empty one."""
         assert self.subject is None
         self.identity = f"unique-{self.name}-{self.boot}"
-        self.is_founder = False
+        self.may_found = self.is_apart = False
         self.disk = SimDisk(self.world.lots(f"disk {self.identity}"))
         self.disk.on_sync = self._on_sync
-        self._current_disk = self.flipped = None
+        self.copy = self.flipped = None
         self.world.raft.wiped(self.name)
         self.world.forget_terms(self.name)
         self.world.say(self.name, "has an empty disk")
 
-    def set_back(self, old: SimDisk) -> None:
-        """Restart the node on an old copy of its disk. It does not count as this node meanwhile."""
-        self._end(power=False)
-        self._current_disk, self.disk = self.disk, old
-        old.on_sync = self._on_sync
+    def set_back(self) -> None:
+        """Give a node that is down the copy of its disk. It no longer counts as this node."""
+        assert self.subject is None and self.copy is not None
+        self.disk, self.copy.is_in_use = self.copy.disk, True
+        self.disk.on_sync = self._on_sync
+        self.world.raft.wiped(self.name)
         self.world.count("set back")
         self.world.say(self.name, "gets an old copy of its disk")
-        self.start()
 
-    def set_right(self) -> None:
-        """End `set_back`."""
-        if self._current_disk is not None:
-            if self.subject is not None:
-                ends = {
-                    end for pair in self.world.network.connections_of(self.name) for end in pair
-                }
-                for other in (self.world.hosts[end] for end in ends - {self.name}):
-                    # A node without members learns the starts and the removed nodes from the leader.
-                    admission = other.admission
-                    if (
-                        admission
-                        and admission.members
-                        and admission.identity.latest_start(self.identity)
-                    ):
-                        text = f"{self.name} is connected with {other.name}"
-                        self.world.complain("an old copy is refused", text)
-                self._end(power=False)
-            self.disk, self._current_disk = self._current_disk, None
-            self.world.say(self.name, "has its own disk again")
-            self.start()
+    def follow(self, addresses: Addresses) -> None:
+        """Do what the transport does: dial these addresses, and check the open connections."""
+        moved = [peer for peer, at in addresses.items() if self.addresses.get(peer) != at]
+        self.addresses, admission = addresses, self.admission
+        assert admission is not None
+        self.world.network.follow(
+            self.name, moved, lambda session: admission.check(session.hello, session.own) is None
+        )
 
-    def follow(self, _members: object) -> None:
-        """Close the connections that the members in force no longer allow."""
-        self.world.after(1, self.world.network.recheck, self.name, lane=self.lane)
-
-    def admits(self, other: Host) -> bool:
-        """Return whether this node accepts a connection with another one."""
-        if self.admission is None or other.admission is None:
-            return False
+    def shake_hands(self, side: Dialler | Listener, data: bytes) -> bytes:
+        """Run a step of the handshake, and return what it sends."""
         try:
-            return self.admission.admit(other.admission.hello()) is None
+            return side.receive(data)
+        except HandshakeRefused as refused:
+            return refused.final_bytes
         except (Stopped, DiskFailed) as death:
             self._died(f"crashes during a handshake: {death}")
-            return False
+            return b""
+
+    def stop(self) -> None:
+        """Stop the process, as an operator does."""
+        if self.subject is not None:
+            self._end(power=False)
+            self.world.say(self.name, "is stopped")
 
     def kill(self, *, power: bool) -> None:
         """Kill the process between two rounds, but not after the phase with faults."""
@@ -442,6 +455,7 @@ class Host:
         self._is_syncing = False
         self._overdue = None
         self._inbox.clear()
+        self._from_copied.clear()
         self._cost_us = 0
         world.raft.stopped(self.name)
         world.network.node_down(self.name)
@@ -482,7 +496,7 @@ class Host:
 
     def ask(self, call: Call) -> bool:
         """Send a request; return False if the node is not running."""
-        if self.subject is None or self._current_disk is not None:
+        if self.subject is None or self.is_copy or self.is_apart:
             return False
         call.floor = self.world.timeline.acknowledged
         self._calls.append(call)
@@ -540,6 +554,10 @@ class Host:
         except Violation:
             raise
         except Exception as error:
+            if self.is_copy and isinstance(error, IdentityMismatch):
+                world.count("copies refused")
+                self.stop()
+                return
             world.observe(self)
             raise Violation(
                 "no exception in a round", f"{self.name}: {type(error).__name__}: {error}"
@@ -561,7 +579,11 @@ class Host:
         """Run a round; return None if it continues after disk I/O."""
         self._take_in(subject)
         self._leave_out_stop()
-        if subject.begin_round():
+        is_syncing = subject.begin_round()
+        for copy, frame in self._from_copied:
+            copy.witnessed(self, frame)
+        self._from_copied.clear()
+        if is_syncing:
             if self.world.plan.threaded:
                 self._begin_sync(subject)
                 return None
@@ -604,6 +626,8 @@ class Host:
             kind, first, second = inbox.popleft()
             if kind == "frame":
                 subject.receive(first, second)
+                if self.world.copies and (copy := self.world.copies.get(first.identity)):
+                    self._from_copied.append((copy, second))
             elif kind == "call":
                 self._submit(subject, first)
             elif kind == "connected":
@@ -743,6 +767,11 @@ class World:
         self.steps = 0
         self.is_calm = False  # the phase with faults is over
         self.disks_at_risk = 0  # nodes with flipped bits
+        self.cluster_id = ""  # of the first cluster
+        self.committed: list[Members] = []  # its members, in order
+        self.copies: dict[str, OldCopy] = {}  # by identity, until they are put back
+        self.moving: Host | None = None  # its new address is not in the log yet
+        self.is_doomed = False  # an old copy that no node could detect has taken part
         self.counts: dict[str, int] = {}
         self.names = [f"n{number}" for number in range(1, plan.nodes + plan.spares + 1)]
         self._heap: list[tuple[int, int, int, Callable[..., None], tuple[Any, ...]]] = []
@@ -762,7 +791,7 @@ class World:
             self.names,
             self.names[: plan.nodes],
             on_append=self.timeline.appended,
-            on_commit=self.timeline.commit,
+            on_commit=self._on_commit,
             digest_at=self.timeline.digest_at,
             synced=builder.synced,
         )
@@ -846,6 +875,8 @@ class World:
         replica = host.replica
         if replica is None:
             return
+        if host.admission is not None and host.admission.cluster_id not in ("", self.cluster_id):
+            self._note_cluster(host, host.admission.cluster_id)
         self.raft.observe(host.name, replica)
         term, role = replica.term, replica.role
         self._terms[host.name] = term
@@ -856,16 +887,27 @@ class World:
         if self._complaint is not None:
             raise self._complaint
 
+    def _note_cluster(self, host: Host, cluster_id: str) -> None:
+        """Check that only an operator founds a cluster, and only one."""
+        if self.cluster_id or not host.may_found:
+            raise Violation("one cluster", f"{host.name} belongs to the new cluster {cluster_id}")
+        self.cluster_id = cluster_id
+
+    def _on_commit(self, index: int, term: int, command: bytes) -> None:
+        if command[:1] == MEMBERS:
+            self.committed.append(decode_members(command[1:]))
+        self.timeline.commit(index, term, command)
+
     def promised_term(self, host: Host) -> int:
         """Return the last observed term of this node."""
         return self._terms[host.name]
 
     # ---- callbacks of the network ---------------------------------------------------------------
 
-    def deliver(self, source: str, target: str, frame: bytes) -> None:
+    def deliver(self, source: str, target: str, hello: PeerHello | None, frame: bytes) -> None:
         """Deliver a message."""
         self.trace.mark(self.now_us, frame)
-        self.hosts[target].post("frame", source, frame)
+        self.hosts[target].post("frame", hello or source, frame)
 
     def connected(self, source: str, target: str) -> None:
         """Handle a new connection from source to target."""
@@ -879,12 +921,41 @@ class World:
         """Return whether there is a process."""
         return self.hosts[name].subject is not None
 
-    def admits(self, source: str, target: str) -> bool:
-        """Return whether both nodes accept a connection."""
+    def is_answered(self, source: str, target: str) -> bool:
+        """Return whether any process listens at an address that `source` dials for `target`."""
+        return bool(self._listeners(self.hosts[source], target))
+
+    def dial(self, source: str, target: str) -> Connection | None:
+        """Run the real handshake with each of these processes, until one succeeds."""
         if self.plan.stock:
-            return True
-        here, there = self.hosts[source], self.hosts[target]
-        return there.admits(here) and here.admits(there)
+            return {}
+        here = self.hosts[source]
+        for there in self._listeners(here, target):
+            if here.admission is None or there.admission is None:
+                break
+            if there is not here and self.network.is_cut(source, there.name):
+                continue
+            dialler = Dialler(here.admission, target, bytes(NONCE_BYTES))
+            listener = Listener(there.admission, bytes(NONCE_BYTES))
+            data = dialler.hello()
+            for host, side in ((there, listener), (here, dialler)) * 2:
+                data = data and host.shake_hands(side, data)
+            for one, other in ((here, there), (there, here)):
+                if one.copy is not None and one.is_copy and there.name == target:
+                    one.copy.met(one, other)
+            if dialler.session is not None and listener.session is not None:
+                if len({here.admission.cluster_id, there.admission.cluster_id} - {""}) > 1:
+                    self.complain("one cluster", f"{source} and {target} connect two clusters")
+                return {source: dialler.session, target: listener.session}
+        return None
+
+    def _listeners(self, host: Host, target: str) -> list[Host]:
+        return [
+            other
+            for address in host.addresses.get(target, ())
+            for other in self.up()
+            if other.address == address
+        ]
 
     def forget_terms(self, name: str) -> None:
         """A node has lost its disk, and with it its promises."""
@@ -907,7 +978,8 @@ class World:
         """Return whether a node belongs to the cluster, with its present disk."""
         members = self.members()
         member = None if members is None else members.nodes.get(host.name)
-        return members is None or (member is not None and member.identity == host.identity)
+        is_named = members is None or (member is not None and member.identity == host.identity)
+        return is_named and not (host.is_copy or host.is_apart)
 
     # ---- roles ----------------------------------------------------------------------------------
 

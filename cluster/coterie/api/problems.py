@@ -47,6 +47,12 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
     "no_candidate": ProblemType(409, "No node can become the leader", True, True),
     "transfer_running": ProblemType(409, "A leadership transfer is in progress", True, True),
     "transfer_timed_out": ProblemType(409, "The leadership transfer failed", True, True),
+    "already_initialized": ProblemType(409, "A cluster exists", False, True),
+    "init_running": ProblemType(409, "Another request is founding the cluster", True, True),
+    "peers_missing": ProblemType(409, "Not all peers respond", True, True),
+    "peers_differ": ProblemType(409, "The nodes name different peers", False, True),
+    "backup_invalid": ProblemType(409, "The backup cannot be used", False, True),
+    "tokens_undecided": ProblemType(409, "The backup contains access tokens", False, True),
     "member_exists": ProblemType(409, "Another node has this name", False, True),
     "last_voter": ProblemType(409, "The last voter cannot be removed", False, True),
     "members_changing": ProblemType(

@@ -19,7 +19,7 @@ from coterie.cli.exits import EXITS, INTERRUPTED
 F = TypeVar("F", bound=Callable[..., Any])
 
 SECTIONS: dict[str, tuple[str, ...]] = {
-    "Run": ("serve", "dev", "demo", "import"),
+    "Run": ("serve", "init", "dev", "demo", "import"),
     "Inspect": ("status", "top", "watch", "explain", "deadlocks", "doctor"),
     "Coordinate": (
         "lock",
@@ -44,7 +44,6 @@ SECTIONS: dict[str, tuple[str, ...]] = {
         "roles",
         "quotas",
         "backup",
-        "restore",
         "recover",
         "upgrade",
         "transfer",

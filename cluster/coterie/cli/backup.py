@@ -66,7 +66,7 @@ def command() -> None:
     """Back up a running cluster, and check backups.
 
     `coterie backup FILE` is short for `coterie backup create FILE`. To use a backup, see
-    `coterie restore`.
+    `coterie init --from-backup`.
     """
 
 
@@ -111,10 +111,10 @@ def verify(file: Path, output: str | None) -> None:
     from coterie.replication.backups import BackupInvalid
 
     try:
-        info, saved = read_backup(file)
+        info, machine = read_backup(file)
     except (BackupInvalid, OSError, ValueError) as error:
         exit_with(exits.REFUSED, f"coterie backup: {error}")
-    counts = msgspec.to_builtins(saved.machine.counts())
+    counts = msgspec.to_builtins(machine.counts())
     fields = {
         "cluster": info.cluster,
         "node": info.node,

@@ -95,6 +95,7 @@ class Tour:
         cluster.prepare(log_level="info")
         await cluster.start()
         try:
+            await cluster.init(within_s=STEP_TIMEOUT_S)
             state = await cluster.until_ready(within_s=STEP_TIMEOUT_S)
         except TimeoutError:
             raise DemoFailed("the nodes did not elect a leader") from None

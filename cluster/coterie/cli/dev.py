@@ -168,6 +168,7 @@ async def _show(cluster: LocalCluster, screen: Screen) -> int:
 
     await cluster.start()
     try:
+        await cluster.init(within_s=READY_WITHIN_S)
         state = await cluster.until_ready(within_s=READY_WITHIN_S)
     except (CannotStart, TimeoutError) as error:
         screen.is_stopping = True

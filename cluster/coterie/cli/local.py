@@ -22,7 +22,7 @@ from pathlib import Path
 import coterie
 from coterie.cli import processes
 from coterie.client.aio import Client
-from coterie.client.core import Policy
+from coterie.client.core import Policy, Request
 from coterie.client.responses import ClusterState
 from coterie.errors import CoterieError
 from coterie.node.config import FRONTS, Address
@@ -232,6 +232,28 @@ class LocalCluster:
         except CoterieError:
             return None
 
+    async def init(self, *, within_s: float) -> None:
+        """Found the cluster when its nodes run, unless one of them has data.
+
+        Raises:
+            CannotStart: a node has ended.
+            TimeoutError: the time is over.
+        """
+        url, policy = self.endpoints[0], Policy(attempt_ms=10_000, attempts_max=1)
+        async with (
+            asyncio.timeout(within_s),
+            Client(url, policy=policy, token=self.root_token) as client,
+        ):
+            while True:
+                self._check_running(self._processes)
+                try:
+                    await client.call(Request("POST", "/v1/cluster/init", {}))
+                except CoterieError as error:
+                    if error.code != "already_initialized":
+                        await asyncio.sleep(POLL_EVERY_S)
+                        continue
+                return
+
     async def until_ready(self, *names: str, within_s: float) -> ClusterState:
         """Wait until these nodes (by default, all running ones) are ready and agree on the leader.
 
@@ -242,16 +264,19 @@ class LocalCluster:
         expected = names or self.running
         async with asyncio.timeout(within_s):
             while True:
-                for name in expected:
-                    if name not in self.running:
-                        returncode = self._processes[name].returncode or 0
-                        raise CannotStart(f"{name} {processes.ending_of(returncode)}")
+                self._check_running(expected)
                 states = await asyncio.gather(*(self.state(name) for name in expected))
                 found = [state for state in states if state is not None and state.ready]
                 leaders = {state.leader for state in found}
                 if len(found) == len(expected) and len(leaders) == 1 and None not in leaders:
                     return found[0]
                 await asyncio.sleep(POLL_EVERY_S)
+
+    def _check_running(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name not in self.running:
+                returncode = self._processes[name].returncode or 0
+                raise CannotStart(f"{name} {processes.ending_of(returncode)}")
 
     async def _watch(self, name: str, process: asyncio.subprocess.Process) -> None:
         """Report the output of a node, and its end."""
@@ -271,9 +296,8 @@ class LocalCluster:
     def _settings(self, name: str, log_level: str) -> str:
         """Return the settings of a node as TOML."""
         member = self.members[name]
-        settings: dict[str, str | bool] = {
+        settings: dict[str, object] = {
             "cluster": "local",
-            "bootstrap": True,
             "node": name,
             "data": name,
             "http": str(member.http),
@@ -286,10 +310,8 @@ class LocalCluster:
             settings["access"] = True
         for front, address in member.fronts.items():
             settings[FRONTS[front]] = str(address)
-        lines = [f"{key} = {json.dumps(value)}" for key, value in settings.items()]
-        lines += ["", "[peers]"]
-        lines += [f'{peer} = "{other.listen}"' for peer, other in self.members.items()]
-        return "\n".join(lines) + "\n"
+        settings["peers"] = {peer: str(other.listen) for peer, other in self.members.items()}
+        return as_toml(settings)
 
     def _make_secret(self) -> None:
         secret, fresh = self.folder / "secret", self.folder / "secret.new"
@@ -312,6 +334,17 @@ class LocalCluster:
                 f"{self.folder} contains a cluster of {len(known)} nodes, not "
                 f"{len(self.members)}; use --nodes {len(known)}, or another folder with --data"
             )
+
+
+def as_toml(settings: Mapping[str, object]) -> str:
+    """Return settings as TOML; a dictionary becomes a table."""
+    lines, tables = [], []
+    for key, value in settings.items():
+        if isinstance(value, dict):
+            tables += ["", f"[{key}]", *(f'"{name}" = "{item}"' for name, item in value.items())]
+        else:
+            lines.append(f"{key} = {json.dumps(value)}")
+    return "\n".join((*lines, *tables, ""))
 
 
 def own_command() -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""`coterie members`: add, remove and replace nodes of a running cluster."""
+"""`coterie members`: add, remove, move and replace nodes of a running cluster."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ Examples:
   coterie members                                        # all nodes
   coterie members add n4 10.0.0.4:7201
   coterie members remove n4
+  coterie members update n3 10.0.0.33:7201               # it has moved with its data
   coterie members replace n2                             # after it has lost its disk
   coterie members replace n2 --by n5 10.0.0.5:7201       # by another machine
 
@@ -115,6 +116,19 @@ def remove(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
     is_member = members.node(name) is not None
     members.change("DELETE", (name,), may_be_missing=is_member)
     click.echo(f"{name} is removed; stop it now")
+
+
+@command.command("update")
+@click.argument("name")
+@click.argument("address", metavar="HOST:PORT")
+@_options
+def update(name: str, address: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Change the address at which the other nodes reach a node.
+
+    The node keeps its data folder. Run this before or after it moves.
+    """
+    _Members(endpoints, timeout_ms).change("POST", (name, "update"), {"address": address})
+    click.echo(f"{name} has the address {address}")
 
 
 @command.command("promote")

@@ -29,13 +29,16 @@ class _Anonymous(Admission):
         self._config = config
         self.refused_by = {}
 
-    def hello(self) -> PeerHello:
+    def hello(self, peer: str) -> PeerHello:
         """See `Admission`."""
         return PeerHello(
             cluster=self._config.cluster, node=self._config.node, identity="", start=""
         )
 
-    def admit(self, peer: PeerHello) -> None:
+    def meet(self, peer: PeerHello) -> None:
+        """Learn nothing."""
+
+    def admit(self, peer: PeerHello, own: PeerHello | None = None) -> None:
         """Accept the peer."""
 
 
@@ -80,7 +83,9 @@ async def _handshake(dialler: Dialler, config: Config, peer: str, address: Addre
     """Return whether the peer accepted everything but the identity; False if it disconnected."""
     context = Certificates(config).client if config.has_tls else None
     reader, writer = await asyncio.open_connection(
-        address.host, address.port, ssl=context, server_hostname=peer if context else None
+        *config.connect_to.get(str(address), address),
+        ssl=context,
+        server_hostname=peer if context else None,
     )
     has_proved = False
     try:

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
+import tempfile
 from pathlib import Path
 from typing import Any
 
 import click
 
-from coterie.cli.restore import make_cluster, new_cluster_options
+from coterie.cli import exits
+from coterie.cli.init import found, restore_options
+from coterie.cli.options import exit_with
 
 EPILOG = """
+Use it only if a majority of the nodes is lost for good; otherwise, start the remaining nodes. Writes that
+were acknowledged by the lost nodes may be missing.
+
+Stop all old nodes, and move their data folders aside. Start the new nodes with empty ones, as for
+coterie init. Then run this command once, on a machine that has the old folders.
+
 \b
 Examples:
-  coterie recover --from /var/lib/coterie --data /var/lib/coterie-new --node n1
-  coterie recover --from n2-data --from n3-data --data recovered --node n1 --node n2 --node n3
+  coterie recover --from /var/lib/coterie.old --endpoints 10.0.0.1:7101
+  coterie recover --from n2-data --from n3-data --keep-tokens all
 
-Use it only if a majority of the nodes is lost for good; otherwise, start the remaining nodes. Writes that
-were acknowledged by the lost nodes may be missing. Stop all old nodes first; the new ones refuse them.
-
-Exit codes: 0 success, 1 a folder cannot be used, 2 invalid arguments.
+Exit codes: see coterie --help
 """
 
 
@@ -31,13 +37,24 @@ Exit codes: 0 success, 1 a folder cannot be used, 2 invalid arguments.
     required=True,
     help="Data folder of a stopped node; repeat it for each. The newest one is used.",
 )
-@new_cluster_options
+@restore_options
 def command(old: tuple[Path, ...], **options: Any) -> None:
-    """Make a new cluster from the data folders that are left after a disaster.
+    """Found a new cluster with the state in the data folders that are left after a disaster.
 
-    The old folders are not changed. As after `coterie restore`, log positions and fencing tokens continue
-    above all earlier ones.
+    The old folders are not changed. It works like `coterie init --from-backup`.
     """
-    from coterie.node.restoring import read_newest
+    from coterie.node.restoring import FolderUnusable, back_up_newest
+    from coterie.replication.identity import IdentityMismatch
+    from coterie.replication.journal import JournalCorrupt
+    from coterie.replication.snapshots import SnapshotCorrupt
 
-    make_cluster("recover", lambda: read_newest(old), **options)
+    with tempfile.TemporaryFile() as backup:
+        try:
+            back_up_newest(old, backup.fileno())
+        except (
+            *(FolderUnusable, IdentityMismatch, JournalCorrupt, SnapshotCorrupt),
+            *(OSError, ValueError),
+        ) as error:
+            exit_with(exits.REFUSED, f"coterie recover: {error}")
+        backup.seek(0)
+        found("coterie recover", backup, **options)

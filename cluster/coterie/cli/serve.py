@@ -21,10 +21,11 @@ TOML file (http); the first of these wins. Examples:
   coterie serve --node n1 --data /var/lib/coterie
   coterie serve --config /etc/coterie/n1.toml --print-config
   coterie serve --node n1 --data n1 --listen 10.0.0.1:7201 --http 10.0.0.1:7101 \\
-      --secret-file secret --access on --bootstrap on \\
+      --secret-file secret --access on \\
       --peers n2=10.0.0.2:7201,n3=10.0.0.3:7201
 
-The last command is for a new cluster. Later, run "coterie members add" for each new node.
+A node with an empty data folder waits: run "coterie init" once for a new cluster, or "coterie members add"
+for a new node of a running one.
 
 The secret itself has no option, because all users can read the arguments of a process. Use
 --secret-file or COTERIE_SECRET.
@@ -40,7 +41,7 @@ def add_settings(command: click.Command) -> None:
         if entry.flag is None:
             continue
         default = entry.default
-        shown = "" if default in (settings.REQUIRED, None, "") or entry.key == "peers" else default
+        shown = "" if default in (settings.REQUIRED, None, "", {}) else default
         if isinstance(default, bool):
             shown = "on" if default else "off"
         elif entry.shape == "TIME":
@@ -70,6 +71,7 @@ config_option = click.option(
 @click.command("serve", epilog=EPILOG)
 @config_option
 @click.option("--print-config", is_flag=True, help="Print every setting with its source, and exit.")
+@click.option("--bootstrap", hidden=True)  # Of release 0.2.0; it is ignored with a warning.
 @output_option
 def command(file: Path | None, print_config: bool, output: str, **flags: Any) -> None:
     """Run one node of a cluster until SIGTERM or Ctrl-C.

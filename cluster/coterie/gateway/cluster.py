@@ -1,4 +1,4 @@
-"""The cluster over HTTP: the leader, the progress of each node, and leadership transfer.
+"""The cluster over HTTP: its foundation, its members, their progress, and leadership transfer.
 
 The response has the information of this node, so that it is available without a leader.
 """
@@ -12,14 +12,48 @@ from typing import Annotated, Any
 
 import msgspec
 
+from coterie.api.fields import Payload
 from coterie.api.operations import CONSISTENCY, Body
 from coterie.gateway.node_replies import wait_for_reply
+from coterie.gateway.payloads import to_bytes
 from coterie.gateway.replies import Response
 from coterie.gateway.requests import ParsedRequest, bad_request
 from coterie.gateway.routes import Backup, Local, Route
 from coterie.node.api import NodeApi
 from coterie.node.config import parse_address, parse_name
+from coterie.node.restoring import RestoreOptions
 from coterie.wire.frames import MembersRequest, Storage
+
+_PIECE_BYTES_MAX = 1 << 20
+
+_UploadName = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+
+
+class Init(Body, frozen=True):
+    """Found a cluster of this node and its `peers`, which must all run and be empty.
+
+    To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens
+    then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those
+    that stay valid, or `*` for all.
+    """
+
+    backup: _UploadName | None = None
+    above: Annotated[int, msgspec.Meta(ge=0, le=2**52)] = 0
+    keep_tokens: list[str] | None = None
+
+
+class UploadPiece(Body, frozen=True):
+    """The bytes of a backup from `offset` on, at most 1 MiB. The client chooses the name `backup`."""
+
+    backup: _UploadName
+    offset: Annotated[int, msgspec.Meta(ge=0)]
+    data: Payload
+
+
+class UpdateMember(Body, frozen=True):
+    """The new `address` (host:port) at which its peers reach a node."""
+
+    address: str
 
 
 class Transfer(Body, frozen=True):
@@ -56,7 +90,7 @@ class NodeView(msgspec.Struct, frozen=True):
     recently. A node that is `diverged` has a wrong state, and does not serve requests.
 
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
-    member that came back without its data) or none. `address` is that for its peers. `replaces` is the
+    member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the
     node that is removed when this one is a voter.
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
@@ -130,6 +164,24 @@ async def show(node: NodeApi, _request: ParsedRequest) -> Response:
     return Response(200, msgspec.convert(node.status(), ClusterView, from_attributes=True))
 
 
+async def init(node: NodeApi, request: ParsedRequest) -> Response:
+    """Found a cluster, and return its state."""
+    body, restore = request.body, None
+    if body.backup is not None:
+        restore = RestoreOptions(body.backup, body.above, body.keep_tokens)
+    elif body.above or body.keep_tokens is not None:
+        raise bad_request("backup", "is missing, and required with above and keep_tokens")
+    await wait_for_reply(partial(node.init, restore), asyncio.get_running_loop())
+    return await show(node, request)
+
+
+async def upload(node: NodeApi, request: ParsedRequest) -> Response:
+    """Store a piece of a backup."""
+    body = request.body
+    node.receive_backup(body.backup, body.offset, to_bytes(body.data, "data", _PIECE_BYTES_MAX)[0])
+    return Response(204)
+
+
 async def finish_upgrade(node: NodeApi, _request: ParsedRequest) -> Response:
     """Raise the feature level, and return it."""
     await wait_for_reply(node.finish_upgrade, asyncio.get_running_loop())
@@ -159,6 +211,11 @@ async def replace_member(node: NodeApi, request: ParsedRequest) -> Response:
             raise bad_request("address", "is missing, and required with by")
     address = "" if address is None else _address(address)
     return await _change(node, "replace", request.path["name"], address, by=by)
+
+
+async def update_member(node: NodeApi, request: ParsedRequest) -> Response:
+    """Change the address of a node."""
+    return await _change(node, "update", request.path["name"], _address(request.body.address))
 
 
 def changing(action: str) -> Callable[[NodeApi, ParsedRequest], Awaitable[Response]]:
@@ -231,6 +288,34 @@ ROUTES: tuple[Route, ...] = (
         query=(ANY_CONSISTENCY,),
         act=show,
     ),
+    Local(
+        method="POST",
+        path="/v1/cluster/init",
+        summary="Found a cluster from running empty nodes, or restore one.",
+        tag="cluster",
+        body=Init,
+        answer=ClusterView,
+        codes=(
+            "already_initialized",
+            "init_running",
+            "peers_missing",
+            "peers_differ",
+            "backup_invalid",
+            "tokens_undecided",
+        ),
+        act=init,
+    ),
+    Local(
+        method="POST",
+        path="/v1/cluster/upload",
+        summary="Send a piece of a backup to an empty node, to restore it.",
+        tag="cluster",
+        body=UploadPiece,
+        body_bytes_max=2 * _PIECE_BYTES_MAX,
+        status=204,
+        codes=("already_initialized", "backup_invalid"),
+        act=upload,
+    ),
     Backup(
         method="GET",
         path="/v1/cluster/backup",
@@ -276,6 +361,13 @@ ROUTES: tuple[Route, ...] = (
         path="/v1/cluster/members/{name}",
         summary="Remove a node.",
         act=changing("remove"),
+    ),
+    _member(
+        path="/v1/cluster/members/{name}/update",
+        summary="Change the address of a node.",
+        body=UpdateMember,
+        codes=("not_supported",),
+        act=update_member,
     ),
     _member(
         path="/v1/cluster/members/{name}/promote",

@@ -383,6 +383,13 @@ _CLUSTER: Final = (
     ExampleRequest("get the metrics", "GET /metrics"),
     ExampleRequest("get this document", "GET /openapi.json"),
     ExampleRequest("get this document as a page", "GET /docs"),
+    ExampleRequest("the cluster exists already", "POST /v1/cluster/init", {}, 409),
+    ExampleRequest(
+        "this node is not empty",
+        "POST /v1/cluster/upload",
+        {"backup": "monday", "offset": 0, "data": {"base64": "Q09URVJJRVM="}},
+        409,
+    ),
     ExampleRequest("download a backup", "GET /v1/cluster/backup"),
     ExampleRequest("finish an upgrade", "POST /v1/cluster/upgrade/finish"),
     ExampleRequest("transfer leadership", "POST /v1/cluster/transfer", {}),
@@ -391,6 +398,9 @@ _CLUSTER: Final = (
         "POST /v1/cluster/members",
         {"name": "n4", "address": "10.0.0.4:7201"},
         204,
+    ),
+    ExampleRequest(
+        "it has moved", "POST /v1/cluster/members/n4/update", {"address": "10.0.0.44:7201"}, 204
     ),
     ExampleRequest("keep it as a learner", "POST /v1/cluster/members/n4/demote", None, 204),
     ExampleRequest("make it a voter again", "POST /v1/cluster/members/n4/promote", None, 204),

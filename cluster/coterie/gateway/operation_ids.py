@@ -40,6 +40,7 @@ _IRREGULAR: Final = {
     "GET /v1/watch": "watchEvents",
     "GET /v1/explain": "explainWait",
     "POST /v1/cluster/transfer": "transferLeadership",
+    "POST /v1/cluster/upload": "uploadBackup",
     "POST /v1/cluster/members": "addMember",
     "DELETE /v1/cluster/members/{name}": "removeMember",
     "GET /livez": "getLiveness",

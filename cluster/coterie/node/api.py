@@ -13,6 +13,7 @@ from coterie.api.base import Command
 from coterie.machine.machine import Machine
 from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
+from coterie.node.restoring import RestoreOptions
 from coterie.node.settings import Counters
 from coterie.replication.backups import BackupStream
 from coterie.wire.frames import MembersRequest
@@ -100,8 +101,22 @@ class NodeApi(Protocol):
             Refused: not all nodes read it.
         """
 
+    def init(self, restore: RestoreOptions | None, on_reply: OnReply) -> None:
+        """Found a cluster of this node and its peers; reply when this node has stored its members.
+
+        Raises:
+            Refused: this node belongs to a cluster, or is in contact with one.
+        """
+
+    def receive_backup(self, name: str, offset: int, data: bytes) -> None:
+        """Store a piece of the backup `name` for `init`. The first piece of another one replaces it.
+
+        Raises:
+            Refused: as for `init`; or a piece is missing or damaged.
+        """
+
     def change_members(self, request: MembersRequest, on_reply: OnReply) -> None:
-        """Add, remove, promote, demote or replace a node; reply when the change is committed."""
+        """Add, remove, promote, demote, replace or move a node; reply when the change is committed."""
 
     def backup(self) -> BackupStream:
         """Start a backup of the local state.

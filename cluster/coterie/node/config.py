@@ -233,6 +233,18 @@ def parse_peers(raw: object) -> Mapping[str, Address]:
     return MappingProxyType(peers)
 
 
+def parse_proxies(raw: object) -> Mapping[str, Address]:
+    """Parse addresses of peers, each with the address to connect to instead."""
+    proxies: dict[str, Address] = {}
+    for pair in _pairs(raw, "addresses", "use host:port=host:port, separated by commas"):
+        try:
+            address, proxy = map(parse_address, pair)
+        except ValueError as error:
+            raise ValueError(f'has in "{pair[0]}={pair[1]}" an address that {error}') from None
+        proxies[str(address)] = proxy
+    return MappingProxyType(proxies)
+
+
 def parse_duration_ms(raw: object) -> int:
     """Parse a duration in milliseconds: an integer, or text with a unit such as `30s`."""
     text = raw.strip() if isinstance(raw, str) else str(raw)
@@ -507,17 +519,17 @@ class Config:
     peers: Mapping[str, Address] = setting(
         ValueType(parse_peers, "NODE=HOST:PORT,…"),
         MappingProxyType({}),
-        "names and addresses of the other nodes",
+        "the other nodes, for the first contact; later, the addresses of the members count",
     )
     advertise_listen: Address | None = setting(
         ADDRESS,
         None,
-        "address at which new nodes reach this one; default: its entry in peers, or listen",
+        "address of this node in a cluster that it founds; default: its entry in peers, or listen",
     )
-    bootstrap: bool = setting(
-        SWITCH,
-        False,
-        "found a new cluster when all peers are there and no node has data; default: on without peers",
+    connect_to: Mapping[str, Address] = setting(
+        ValueType(parse_proxies, "HOST:PORT=HOST:PORT,…"),
+        MappingProxyType({}),
+        "reach the peer at the first address through a proxy at the second one",
     )
     replace_lost: bool = setting(
         SWITCH, False, "as leader, replace a member that comes back without its data"
@@ -734,8 +746,10 @@ def load(
     table = {} if file is None else _read_table(file, problems)
     problems.extend(
         f"{key} (file {file}) is an unknown setting{_did_you_mean(key)}"
-        for key in sorted(table.keys() - DEFAULTS.keys())
+        for key in sorted(table.keys() - DEFAULTS.keys() - {"bootstrap"})
     )
+    if "bootstrap" in table or flags.get("bootstrap") or environ.get("COTERIE_BOOTSTRAP"):
+        warnings.append("bootstrap: ignored; remove it, and found a new cluster with coterie init")
     warnings.extend(_misspelt(environ))
     warnings.extend(_exposed(table, file))
 
@@ -786,14 +800,6 @@ def _settle(
         values["advertise_listen"] = here
         origins["advertise_listen"] = SettingSource("derived", "from peers or listen")
     values["peers"] = MappingProxyType(peers)
-    if not peers and origins["bootstrap"].kind == "default":
-        values["bootstrap"] = True
-        origins["bootstrap"] = SettingSource("derived", "no peers")
-    if len(peers) % 2 == 1 and values["bootstrap"]:
-        warnings.append(
-            f"peers: {len(peers) + 1} nodes survive no more failures than {len(peers)}; "
-            "use an odd number"
-        )
     _settle_secret(values, origins, problems, warnings)
     _check_access(values, origins, problems)
     has_https = _settle_tls(values, origins, problems)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from coterie.node import clock
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
-from coterie.replication.admission import Admission
+from coterie.replication.admission import Admission, PeerHello
 from coterie.replication.background import in_thread
 from coterie.replication.disk import Disk
 from coterie.replication.engine import Engine
@@ -25,7 +25,6 @@ from coterie.replication.identity import Identity
 from coterie.replication.snapshots import Dumper, SnapshotStore
 from coterie.replication.transport import Transport
 from coterie.wire.frames import Storage
-from coterie.wire.members import Members, split_address
 
 if TYPE_CHECKING:
     import socket
@@ -52,7 +51,7 @@ class Driver:
 
     Args:
         listen: (host, port) or a bound socket for connections from peers.
-        dial: addresses of peers by name; all others have the address in the list of members.
+        connect_to: see `Transport`.
         secrets: see `Admission`.
         memory, storage: see `Node`.
         on_fatal: called once with the exception that ended a round. It must stop the process, or at
@@ -67,10 +66,10 @@ class Driver:
         disk: Disk,
         dumper: Callable[[SnapshotStore], Dumper],
         listen: tuple[str, int] | socket.socket,
-        dial: Mapping[str, tuple[str, int]],
         secrets: Sequence[bytes],
         on_fatal: Callable[[BaseException], None],
         rng: random.Random,
+        connect_to: Mapping[str, str] | None = None,
         ssl_server: ssl.SSLContext | None = None,
         ssl_client: ssl.SSLContext | None = None,
         memory: Callable[[int], float] = lambda size: 0.0,
@@ -87,12 +86,10 @@ class Driver:
         self._is_stopped = True
         self._is_closed = False
         admission = Admission(identity, secrets)
-        self._name = identity.node
-        self._dial = dict(dial)
         self.transport = Transport(
             admission=admission,
             listen=listen,
-            peers=dial,
+            connect_to=connect_to,
             receiver=self,
             clock=clock.monotonic,
             rng=rng,
@@ -111,7 +108,7 @@ class Driver:
             background=in_thread,
             push=self.transport.flush,
             wake=self.wake,
-            follow=self._follow,
+            follow=self.transport.follow,
             memory=memory,
             storage=storage,
         )
@@ -167,22 +164,11 @@ class Driver:
         self.node.close()
         await self.transport.close()
 
-    def _follow(self, members: Members | None) -> None:
-        """Connect to the members in force."""
-        addresses = self._dial
-        if members is not None:
-            addresses = {
-                name: self._dial.get(name) or split_address(member.address)
-                for name, member in members.nodes.items()
-                if name != self._name and (name in self._dial or member.address)
-            }
-        self.transport.follow(addresses)
-
     # ---- callbacks of the transport ---------------------------------------------------------
 
-    def on_frame(self, peer: str, data: bytes) -> None:
+    def on_frame(self, sender: PeerHello, data: bytes) -> None:
         """Pass a frame from an authenticated peer to the next round."""
-        self.node.receive(peer, data)
+        self.node.receive(sender, data)
         self.wake()
 
     def on_receiving(self, peer: str) -> None:

@@ -1,80 +1,266 @@
-"""How nodes with empty data folders found a cluster together.
+"""Found a cluster, at the request of an operator. An empty node never does so by itself.
 
-Each of them tells its peers who it is and which peers its settings name. When one with the setting
-`bootstrap` has heard from all its peers, and all are empty, it decides on the members and tells them.
-A node with data never takes part, so wiped nodes cannot found a second cluster beside it.
+The node that received the request asks all its peers. If none of them objects, it writes the members to
+its own log, after the restored state if there is a backup. The others elect it, and get the log like any
+follower.
+
+The peers promise nothing, and need not: all of them name the same nodes, so two nodes that try at the
+same time ask each other, and one of them gives way.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
 
-from coterie.wire.frames import FoundingStatus
+from coterie.errors import CoterieError, Refused, ShuttingDown
+from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
+from coterie.node.restoring import RestoreOptions, Upload, first_state
+from coterie.node.settings import NodeSettings
+from coterie.replication.admission import Admission
+from coterie.replication.background import Background
+from coterie.replication.engine import Engine, FirstState
+from coterie.wire.frames import FoundingRequest, FoundingResponse, PeerMessage
 from coterie.wire.members import Member, Members
 
 logger = logging.getLogger(__name__)
 
+CONTACT_S: Final = 5.0
+"""A member of a cluster counts as in contact for this time; it dials more often, even after a timeout."""
+
+_ASK_AGAIN_S: Final = 0.5
+_PEERS_WAIT_S: Final = 3.0
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """A request to found a cluster. All `responses` are to the question `id`, so they are recent."""
+
+    on_reply: OnReply
+    restore: RestoreOptions | None
+    deadline: float
+    id: int = 0
+    ask_at: float = 0.0
+    responses: dict[str, FoundingResponse] = field(default_factory=dict)
+    missing: set[str] = field(default_factory=set)
+    preparing: Future[FirstState] | None = None
+    state: FirstState | None = None
+
 
 class Founding:
-    """The state of this node until it belongs to a cluster.
+    """The state of this node until it belongs to a cluster. Times are monotonic seconds.
 
     Args:
-        identity: random id of its data folder.
-        address: of this node, as its own settings name it; may be empty.
-        peers: addresses of the other nodes in the settings.
-        bootstrap: found a cluster if all peers are empty.
+        send: sends a message to a peer.
+        on_founded: called with the feature level that all founders read, unless the cluster is restored.
+        first_id: of questions; other starts of this node use other ones.
     """
 
     def __init__(
-        self, node: str, identity: str, address: str, peers: Mapping[str, str], *, bootstrap: bool
+        self,
+        settings: NodeSettings,
+        *,
+        engine: Engine,
+        admission: Admission,
+        send: Callable[[str, PeerMessage], None],
+        background: Background,
+        wall_ms: Callable[[], int],
+        on_founded: Callable[[int], None],
+        first_id: int,
+        now: float,
     ) -> None:
-        self._node = node
-        self._identity = identity
-        self._address = address
-        self._peers = dict(peers)
-        self._bootstrap = bootstrap
-        self._heard: dict[str, FoundingStatus] = {}
-        self._complained: set[str] = set()
+        self._settings = settings
+        self._names = tuple(sorted({settings.node, *settings.peers}))
+        self._engine = engine
+        self._admission = admission
+        self._send = send
+        self._background = background
+        self._wall_ms = wall_ms
+        self._on_founded = on_founded
+        self._next_id = first_id
+        self._listens_until = now + settings.listen_first
+        self._contact = ""
+        self._contact_until = now
+        self._attempt: _Attempt | None = None
+        self._upload = Upload("")
 
-    def status(self) -> FoundingStatus:
-        """Return what this node tells its peers."""
-        return FoundingStatus(
-            self._identity, self._bootstrap, {**self._peers, self._node: self._address}
+    def advice(self, now: float) -> str:
+        """Return what an operator must do with this node, which knows no members."""
+        settings = self._settings
+        add = f"coterie members add {settings.node} {settings.address}"
+        if self._admission.cluster_id:
+            return (
+                "this node has joined a cluster, and waits for its log; if no other node has one, start "
+                "it with an empty data folder"
+            )
+        if contact := self._member_in_contact(now):
+            return f"this node is not a member of the cluster of {contact}: run {add}"
+        return (
+            f"this node is empty and belongs to no cluster: to found one of {', '.join(self._names)}, "
+            f"run coterie init --endpoints {settings.http} once, with --from-backup FILE to restore "
+            f"one; to join a running cluster, run {add}"
         )
 
-    def hear(self, peer: str, status: FoundingStatus) -> None:
-        """Note that a peer is empty, too."""
-        self._heard[peer] = status
+    def receive_backup(self, name: str, offset: int, data: bytes, now: float) -> None:
+        """Store a piece of the backup for `init`; see `NodeApi`."""
+        if (objection := self._objection(now)) is not None:
+            raise objection
+        if offset == 0 and name != self._upload.name:
+            self._upload = Upload(name)
+        self._upload.append(name, offset, data)
 
-    def forget(self, peer: str) -> None:
-        """The peer has disconnected: it may come back with data."""
-        self._heard.pop(peer, None)
+    def init(self, restore: RestoreOptions | None, on_reply: OnReply, now: float) -> None:
+        """Begin to found a cluster; see `NodeApi`."""
+        if self._attempt is not None:
+            raise _running(self._settings.node)
+        if (objection := self._objection(now)) is not None:
+            raise objection
+        deadline = max(now, self._listens_until) + _PEERS_WAIT_S
+        self._attempt = _Attempt(on_reply, restore, deadline, missing=set(self._settings.peers))
 
-    def members(self) -> Members | None:
-        """Return the members of the new cluster if this node must found it now."""
-        heard, names = self._heard, {self._node, *self._peers}
-        if not self._bootstrap or heard.keys() != self._peers.keys():
+    def step(self, now: float) -> None:
+        """Do the next step of `init`, if one is in progress."""
+        objection, attempt = self._objection(now), self._attempt
+        if self._admission.cluster_id and self._upload.name:
+            self._upload = Upload("")
+        if attempt is None or now < self._listens_until:
+            return
+        if objection is not None:
+            self._fail(objection)
+        elif attempt.preparing is not None:
+            self._await_state(attempt, attempt.preparing, now)
+        elif attempt.responses.keys() == self._settings.peers.keys():
+            self._proceed(attempt)
+        elif now >= attempt.deadline:
+            names = ", ".join(sorted(attempt.missing or self._settings.peers))
+            detail = (
+                f"no response from {names}; all nodes in peers must run, with this version and the "
+                f"same secret; see the log of {self._settings.node}"
+            )
+            self._fail(_refusal("peers_missing", detail))
+        elif now >= attempt.ask_at:
+            attempt.id, self._next_id = self._next_id, self._next_id + 1
+            attempt.ask_at, attempt.responses = now + _ASK_AGAIN_S, {}
+            for peer in self._settings.peers:
+                self._send(peer, FoundingRequest(attempt.id, self._names))
+
+    def on_request(self, peer: str, request: FoundingRequest, now: float) -> None:
+        """Tell a peer whether it may found a cluster with this node."""
+        node, error = self._settings.node, self._objection(now)
+        if error is None and now < self._listens_until:
+            return  # The peer asks again.
+        if error is None and request.names != self._names:
+            error = _refusal(
+                "peers_differ",
+                f"peers names {', '.join(request.names)} on {peer}, but {', '.join(self._names)} "
+                f"on {node}; use the same nodes on all",
+            )
+        if error is None and self._attempt is not None:
+            if node < peer:
+                error = _running(node)
+            else:
+                self._fail(_running(peer))
+        code, detail = (None, "") if error is None else (error.code, error.detail[:1_000])
+        identity, level = self._admission.identity.unique, self._settings.newest_level
+        self._send(
+            peer, FoundingResponse(request.id, code, detail, identity, level, self._wall_ms())
+        )
+
+    def on_response(self, peer: str, response: FoundingResponse, now: float) -> None:
+        """Note that a peer agrees, or give up."""
+        attempt = self._attempt
+        if attempt is None or response.id != attempt.id:
+            return
+        if response.error is not None:
+            self._fail(_refusal(response.error, response.detail))
+        else:
+            attempt.responses[peer] = response
+            attempt.missing.discard(peer)
+            self.step(now)
+
+    def close(self) -> None:
+        """Respond to a request in progress."""
+        if self._attempt is not None:
+            self._fail(ShuttingDown("this node is shutting down; no cluster was founded"))
+
+    def _member_in_contact(self, now: float) -> str | None:
+        if (hello := self._admission.contact) is not None:
+            self._admission.contact = None
+            self._contact, self._contact_until = hello.node, now + CONTACT_S
+        return self._contact if now < self._contact_until else None
+
+    def _objection(self, now: float) -> Refused | None:
+        node = self._settings.node
+        if self._admission.cluster_id or self._engine.last_index > 1:
+            detail = (
+                f"{node} already belongs to a cluster; to found a new one, all nodes must be empty"
+            )
+        elif contact := self._member_in_contact(now):
+            detail = (
+                f"{contact} belongs to a cluster, and is in contact with {node}; to bring {node} back "
+                f"into it, run coterie members replace {node}; if most of its nodes have lost their "
+                "data, stop the others, and run coterie recover"
+            )
+        else:
             return None
-        for peer, status in heard.items():
-            if status.peers.keys() != names:
-                if peer not in self._complained:
-                    self._complained.add(peer)
-                    logger.warning(
-                        "no cluster is founded: peers names %s here and %s on %s; use the same nodes",
-                        ", ".join(sorted(names)),
-                        ", ".join(sorted(status.peers)),
-                        peer,
-                    )
-                return None
-            if status.bootstrap and peer < self._node:
-                return None  # Only one node decides.
-        address = self._address or next((s.peers[self._node] for s in heard.values()), "")
-        nodes = {self._node: Member(address, self._identity)}
-        for peer, status in heard.items():
-            nodes[peer] = Member(self._peers[peer], status.identity)
-        # Random, because each identity is.
-        identities = " ".join(sorted(member.identity for member in nodes.values()))
-        cluster_id = hashlib.sha256(identities.encode()).hexdigest()[:32]
-        return Members(cluster_id, dict(sorted(nodes.items())))
+        return _refusal("already_initialized", detail)
+
+    def _proceed(self, attempt: _Attempt) -> None:
+        """Continue when all peers have agreed."""
+        responses, settings = attempt.responses, self._settings
+        level = min([settings.newest_level, *(one.newest_level for one in responses.values())])
+        if attempt.restore is not None and attempt.state is None:
+            # Tokens follow the time, so a slow clock must not decide.
+            now_ms = max([self._wall_ms(), *(one.wall_ms for one in responses.values())])
+            prepare = partial(
+                first_state, self._upload, attempt.restore, now_ms=now_ms, level=level
+            )
+            attempt.preparing = self._background(prepare)
+            return
+        nodes = {
+            name: Member(settings.peers[name], one.identity) for name, one in responses.items()
+        }
+        nodes[settings.node] = Member(settings.address, self._admission.identity.unique)
+        # Random, because a start is.
+        cluster_id = hashlib.sha256(
+            f"{nodes[settings.node].identity} {self._admission.identity.start}".encode()
+        ).hexdigest()[:32]
+        self._attempt = None
+        self._engine.found(Members(cluster_id, dict(sorted(nodes.items()))), attempt.state)
+        fields = {"cluster_id": cluster_id, "nodes": self._names, "index": self._engine.last_index}
+        logger.info("cluster founded", extra=fields)
+        if attempt.state is None:
+            self._on_founded(level)
+        attempt.on_reply(RequestAnswered(None, self._engine.applied_index))
+
+    def _await_state(self, attempt: _Attempt, preparing: Future[FirstState], now: float) -> None:
+        if not preparing.done():
+            return
+        try:
+            attempt.state = preparing.result()
+        except Refused as error:
+            self._fail(error)
+            return
+        # This may have taken minutes, so ask again.
+        attempt.preparing, attempt.responses, attempt.id, attempt.ask_at = None, {}, 0, now
+        attempt.deadline, attempt.missing = now + _PEERS_WAIT_S, set(self._settings.peers)
+
+    def _fail(self, error: CoterieError) -> None:
+        attempt, self._attempt = self._attempt, None
+        assert attempt is not None
+        attempt.on_reply(RequestFailed(error))
+
+
+def _refusal(code: str, detail: str) -> Refused:
+    error = Refused(detail, code=code, status=409, reason={})
+    error.retryable = code in {"peers_missing", "init_running"}
+    return error
+
+
+def _running(node: str) -> Refused:
+    return _refusal("init_running", f"another init is in progress at {node}; wait for its result")

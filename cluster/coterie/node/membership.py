@@ -13,12 +13,12 @@ from typing import Any
 
 import msgspec
 
-from coterie.errors import CoterieError, NoLeader, Refused, Timeout
+from coterie.errors import CoterieError, NoLeader, NotSupported, Refused, Timeout
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.replication.admission import Admission, Reason
 from coterie.replication.engine import Engine
-from coterie.wire.frames import FoundingStatus, MembersRequest, MembersResponse, PeerMessage
-from coterie.wire.members import Member, Members, encode_members
+from coterie.wire.frames import MembersRequest, MembersResponse, PeerMessage
+from coterie.wire.members import Member, Members
 
 REMOVED_MAX = 100
 """Number of removed nodes that are remembered, to refuse them."""
@@ -45,6 +45,8 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         assert request.by is not None
         added = msgspec.structs.replace(request, action="add", name=request.by, by=name)
         return _added(members, added, starts)
+    if request.action == "update":
+        return _with(members, name, msgspec.structs.replace(member, address=request.address))
     if request.action != "promote" and members.voters == (name,):
         raise Refused(
             f'"{name}" is the only voter; add another node first',
@@ -101,7 +103,8 @@ def _added(members: Members, request: MembersRequest, starts: Mapping[str, int])
         if member.address == request.address or not request.address:
             return members
         raise Refused(
-            f'"{name}" is a member at {member.address}; remove it first, or choose another name',
+            f'"{name}" is a member at {member.address}; to move it, run coterie members update; or '
+            "choose another name",
             code="member_exists",
             status=409,
             reason={},
@@ -136,13 +139,27 @@ def _not_found(name: str, members: Members) -> Refused:
 
 @dataclass(slots=True)
 class _Waiting:
+    """A request of a user.
+
+    Attributes:
+        open: attempts that may have changed the members, because no refusal has arrived.
+        error: the latest refusal.
+    """
+
     request: MembersRequest
     on_reply: OnReply
     deadline: float
     no_leader_at: float
     is_member: bool
     ask_at: float = 0.0
+    open: int = 0
     error: CoterieError | None = None
+
+    def failure(self) -> CoterieError:
+        """Return the error for the user. It is definite only if every attempt was refused."""
+        if not self.open:
+            return self.error or NoLeader("no leader")
+        return Timeout("the change is not confirmed, but may still happen; see coterie members")
 
 
 class MembersAdmin:
@@ -196,14 +213,22 @@ class MembersAdmin:
         self._waiting[self._next_id] = waiting
         self._next_id += 1
 
+    def shown(self) -> dict[str, Member]:
+        """Return the members as they are reported: the committed ones, and a new learner."""
+        members, committed = self._engine.members, self._engine.committed_members
+        return {} if members is None or committed is None else members.nodes | committed.nodes
+
     def membership(self, name: str) -> dict[str, Any]:
         """Return the fields `address`, `member` and `replaces` of a `NodeStatus`."""
-        members = self._engine.members
-        if members is None or name not in members.nodes:
+        member = self.shown().get(name)
+        if member is None:
             return {}
-        member = members.nodes[name]
         role = "voter" if member.is_voter else "joining" if member.promote else "learner"
-        if self._is_lost(members, name):
+        is_other = name == self._node and member.identity not in (
+            "",
+            self._admission.identity.unique,
+        )
+        if is_other or self._is_lost(name):
             role = "lost"
         return {"address": member.address, "member": role, "replaces": member.replaces}
 
@@ -211,44 +236,35 @@ class MembersAdmin:
         """Ask the leader, and on the leader do the next step of earlier changes."""
         leader = self._engine.leader
         for number, waiting in list(self._waiting.items()):
-            if waiting.request.name == self._node and self._admission.is_refused(Reason.REMOVED):
+            request = msgspec.structs.replace(waiting.request, id=number)
+            is_own_removal = (request.action, request.name) == ("remove", self._node)
+            if is_own_removal and self._admission.is_refused(Reason.REMOVED):
                 # The leader has closed the connection before it could respond.
                 self.on_response(MembersResponse(number, None))
             elif now >= waiting.deadline or (leader is None and now >= waiting.no_leader_at):
-                del self._waiting[number]
-                lost = Timeout("no response in time; see coterie members for the outcome")
-                unsent = lost if waiting.ask_at else NoLeader("no leader")
-                waiting.on_reply(RequestFailed(waiting.error or unsent))
-            elif leader is not None and now >= waiting.ask_at:
-                waiting.ask_at = now + _ASK_AGAIN_S
-                request = msgspec.structs.replace(waiting.request, id=number)
-                if leader == self._node:
-                    self._carry_out(request, self.on_response)
-                else:
-                    self._send(leader, request)
+                self._fail(number, waiting.failure())
+            elif leader is not None and waiting.ask_at <= now < waiting.deadline - _ASK_AGAIN_S:
+                self._ask(leader, waiting, request, now)
         members = self._engine.members
         if self._engine.is_leader and members is not None:
             self._continue(members)
 
-    def founding_status(self) -> FoundingStatus | None:
-        """Return what the members of a new cluster tell those that do not know it yet."""
-        if self._engine.members is None or self._engine.members_index > 1:
-            return None
-        founders = encode_members(self._engine.members)
-        return FoundingStatus(self._admission.identity.unique, False, {}, founders)
-
-    def welcome(self, peer: str, identity: str) -> None:
-        """Handle a node that belongs to this cluster and does not know it.
-
-        The log contains the members for those that were added, but not the founders.
-        """
-        members, status = self._engine.members, self.founding_status()
-        member = None if members is None else members.nodes.get(peer)
-        if members is None or status is None or member is None or member.identity != identity:
+    def _ask(self, leader: str, waiting: _Waiting, request: MembersRequest, now: float) -> None:
+        hello = self._admission.peers.get(leader)
+        if request.action == "update" and hello is not None and not hello.revision:
+            # It would take this for another action.
+            waiting.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
+            self._fail(request.id, waiting.failure())
             return
-        self._send(peer, status)
-        if self._engine.is_leader:
-            self._engine.change_members(members, lambda _: None)
+        waiting.ask_at = now + _ASK_AGAIN_S
+        waiting.open += 1
+        if leader == self._node:
+            self._carry_out(request, self.on_response)
+        else:
+            self._send(leader, request)
+
+    def _fail(self, number: int, error: CoterieError) -> None:
+        self._waiting.pop(number).on_reply(RequestFailed(error))
 
     def on_request(self, peer: str, request: MembersRequest) -> None:
         """Carry out the request of a peer."""
@@ -270,19 +286,19 @@ class MembersAdmin:
             waiting.on_reply(RequestAnswered(None, self._engine.applied_index))
             return
         if response.error == "unknown":
-            waiting.error = Timeout(response.detail)
             return
+        waiting.open = max(0, waiting.open - 1)
         code = _CODES.get(response.error, response.error)
         reason: dict[str, object] = {}
         if code == "node_not_found" and self._engine.members is not None:
             reason["nodes"] = sorted(self._engine.members.nodes)
         error = Refused(response.detail, code=code, status=response.status, reason=reason)
         error.retryable = response.error in _PASSING
-        if not error.retryable:
-            del self._waiting[response.id]
-            waiting.on_reply(RequestFailed(error))
-        elif not isinstance(waiting.error, Timeout):
-            waiting.error = error
+        waiting.error = error
+        if not (error.retryable or waiting.open):
+            self._fail(response.id, error)
+        elif not error.retryable:
+            waiting.ask_at = waiting.deadline  # Only wait for the other attempts.
 
     def _carry_out(
         self, request: MembersRequest, respond: Callable[[MembersResponse], None]
@@ -291,19 +307,27 @@ class MembersAdmin:
             self._lead_elsewhere(code)
             respond(MembersResponse(request.id, code, _DETAILS.get(code or "", ""), 409))
 
-        before = self._engine.members
-        if before is None or not self._engine.is_leader:
+        engine, before = self._engine, self._engine.members
+        if before is None or not engine.is_settled_leader:
             on_done("not_leader")
             return
+        if engine.members_index > engine.commit_index:
+            # The next leader may take it back, so no response may rely on it.
+            on_done("change_running")
+            return
+        response = MembersResponse(request.id, None)
         try:
             after = change(before, request, self._starts())
         except Refused as error:
-            respond(MembersResponse(request.id, error.code, error.detail, error.status))
-            return
-        if after == before or self._is_replaced(before, request):
-            on_done(None)
+            after, response = (
+                before,
+                MembersResponse(request.id, error.code, error.detail, error.status),
+            )
+        if after != before and not self._is_replaced(before, request):
+            engine.change_members(after, on_done)
         else:
-            self._engine.change_members(after, on_done)
+            # This is a read of the members: another node may be the leader by now.
+            engine.read_index(lambda at: on_done("not_leader") if at is None else respond(response))
 
     def _is_replaced(self, members: Members, request: MembersRequest) -> bool:
         """Return whether the node has its new data folder. A repeated request must not reject it, too."""
@@ -311,17 +335,15 @@ class MembersAdmin:
         if request.action != "replace" or request.by not in (None, name):
             return False
         is_there = members.nodes[name].promote or name == self._node or self._is_connected(name)
-        return is_there and not self._is_lost(members, name)
+        return is_there and not self._is_lost(name)
 
     def _lead_elsewhere(self, code: str | None) -> None:
         """Transfer leadership if this node cannot make a change because it is the leader."""
         if code == "is_leader":
             self._engine.transfer(None, lambda _: None)
 
-    def _is_lost(self, members: Members, name: str) -> bool:
-        """Return whether this member came back with an empty data folder."""
-        lost = self._admission.lost.get(name)
-        return lost is not None and members.nodes[name].identity not in ("", lost.identity)
+    def _is_lost(self, name: str) -> bool:
+        return self._admission.is_lost(name, is_connected=self._is_connected(name))
 
     def _continue(self, members: Members) -> None:
         identities = {name: hello.identity for name, hello in self._admission.peers.items()}
@@ -330,7 +352,7 @@ class MembersAdmin:
             steps += [
                 change(members, MembersRequest(0, "replace", name), self._starts())
                 for name in members.nodes
-                if self._is_lost(members, name)
+                if self._is_lost(name)
             ]
         for after in steps:
             # If one is accepted, the engine refuses the others until it is committed.
@@ -354,5 +376,4 @@ _DETAILS = {
     "one_at_a_time": "only one voter can change at a time",
     "other_identity": "the data folder of a voter cannot change; replace the node",
     "behind": "the node does not have the log yet",
-    "unknown": "the leader has changed during the request; see coterie members for its outcome",
 }

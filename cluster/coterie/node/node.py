@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
-from typing import cast
 
 from coterie import errors
 from coterie.api import levels
@@ -35,12 +34,15 @@ from coterie.node.membership import MembersAdmin
 from coterie.node.peers import ClusterStatus, NodeStatus, Peers
 from coterie.node.pending import OnReply, Pending, PendingRequest, RequestAnswered, RequestFailed
 from coterie.node.reads import Reads
+from coterie.node.restoring import RestoreOptions
 from coterie.node.settings import Counters, NodeSettings
 from coterie.node.upgrade import level_of_all
-from coterie.replication.admission import Admission, Reason
+from coterie.replication import copies
+from coterie.replication.admission import Admission, PeerHello, Reason
 from coterie.replication.application import ProposalResult
 from coterie.replication.background import Background, inline
 from coterie.replication.backups import BackupInfo, BackupStream
+from coterie.replication.dialling import Addresses, addresses_to_dial
 from coterie.replication.disk import Disk
 from coterie.replication.engine import Engine
 from coterie.replication.journal import Journal
@@ -52,11 +54,11 @@ from coterie.wire.frames import (
     Forward,
     ForwardedRequest,
     ForwardRefused,
-    FoundingStatus,
+    FoundingRequest,
+    FoundingResponse,
     MembersRequest,
     MembersResponse,
     PeerMessage,
-    PreVoteResponse,
     RaftMessage,
     ReadRequest,
     ReadResponse,
@@ -64,9 +66,8 @@ from coterie.wire.frames import (
     Storage,
     TransferRequest,
     TransferResponse,
-    VoteResponse,
 )
-from coterie.wire.members import Members, decode_members
+from coterie.wire.members import Members
 
 logger = logging.getLogger(__name__)
 
@@ -75,8 +76,8 @@ _SLOTS_PER_ROUND = 50
 _INTERNAL_MAX = 1_000
 _SLOTS_S_MAX = 0.02
 _SLOTS_AGAIN_S = 10.0
-_NEW_S = 10.0
-"""Time after its foundation in which a cluster gets the newest level, even if it is already used."""
+_STORE_EVERY_S = 60.0
+"""How often a node stores what its peers have acknowledged, for the case that all lose power at once."""
 
 # Memory of a node without state and log, under load.
 _PROCESS_BYTES = 64 << 20
@@ -103,7 +104,7 @@ class Node:
         dumper: creates the writer for this node's snapshots.
         background: runs the decoding of received snapshots.
         wake: called if a round should follow soon.
-        follow: called with the members in force when they change, to connect to them.
+        follow: called with the addresses to dial, whenever the connections must be checked again.
         memory: returns the used share of the memory limit, given the maximum that it can need.
         storage: returns the use of the disk.
     Raises:
@@ -125,7 +126,7 @@ class Node:
         background: Background = inline,
         push: Callable[[], None] = lambda: None,
         wake: Callable[[], None] = lambda: None,
-        follow: Callable[[Members | None], None] = lambda members: None,
+        follow: Callable[[Addresses], None] = lambda addresses: None,
         memory: Callable[[int], float] = lambda size: 0.0,
         storage: Callable[[Engine], Storage | None] = lambda engine: None,
     ) -> None:
@@ -159,7 +160,7 @@ class Node:
         self._batcher = Batcher(
             requests_max=settings.queue_requests_max, bytes_max=settings.queue_bytes_max
         )
-        self._inbox: list[tuple[str, bytes]] = []
+        self._inbox: list[tuple[PeerHello, bytes]] = []
         self._inbox_bytes = 0
         self._fresh: list[int] = []
         self._is_checking_loss = False
@@ -170,13 +171,6 @@ class Node:
         self._reads = Reads()
         self._sync_times = SyncTimes(settings.slow_disk_after)
         self._peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
-        self._founding = Founding(
-            settings.node,
-            identity.unique,
-            settings.address,
-            settings.peers,
-            bootstrap=settings.bootstrap,
-        )
         # Each start uses different numbers, because the reply to an old question contains an
         # outdated index.
         self._next_question = (identity.boot << 32) + 1
@@ -190,7 +184,6 @@ class Node:
         self._digests = Digests()
         self._diverged = False
         self._upgradable_since = math.inf
-        self._new_until = -math.inf
         self._told_index = 0
         # On the leader: slots that tasks requested up to this revision are computed, and stored or
         # in progress.
@@ -201,6 +194,7 @@ class Node:
         self._sweep_at = now
         self._tick_at = now
         self._status_at = now
+        self._store_at = now + _STORE_EVERY_S
         self._sealed_at = now
         self._leader_lost_at = now
         # The time of the leader's last status, and its commit index then.
@@ -220,7 +214,6 @@ class Node:
         self.engine = Engine(
             node=settings.node,
             identity=identity.unique,
-            founders=settings.founders,
             journal=journal,
             snapshots=snapshots,
             dumper=dumper(snapshots),
@@ -229,6 +222,7 @@ class Node:
             rng=rng,
             settings=settings.engine,
         )
+        identity.begin(copies.position_at(self.engine, self.engine.last_index))
         self._leadership = self.engine.leadership
         self._members_admin = MembersAdmin(
             self.engine,
@@ -241,7 +235,21 @@ class Node:
             replace_lost=settings.replace_lost,
             first_id=self._next_question,
         )
-        self._consider_founding()
+        self._founding = Founding(
+            settings,
+            engine=self.engine,
+            admission=admission,
+            send=self._send,
+            background=background,
+            wall_ms=wall_ms,
+            on_founded=self._on_founded,
+            first_id=self._next_question,
+            now=now,
+        )
+        admission.on_change = self._follow_peers
+        self._follow_peers()
+        if self.engine.members is None:
+            logger.warning(self._founding.advice(now))
 
     # ---- requests from the gateway
 
@@ -273,7 +281,7 @@ class Node:
         if self._diverged:
             raise errors.NotReady(_DIVERGED)
         if not self._is_member:
-            raise errors.NotReady("this node is not a member of the cluster; use another node")
+            raise errors.NotReady(self._why_not_a_member(self._clock()))
         self._capacity.check(command)
         pending = self._pending
         if pending.is_full:
@@ -425,10 +433,20 @@ class Node:
             raise errors.Overloaded(f"{error}; try again later") from error
         return self._backup
 
+    def init(self, restore: RestoreOptions | None, on_reply: OnReply) -> None:
+        """Found a cluster of this node and its peers; see `NodeApi`."""
+        self._sweep_at = self._clock()
+        self._founding.init(restore, on_reply, self._sweep_at)
+        self._wake()
+
+    def receive_backup(self, name: str, offset: int, data: bytes) -> None:
+        """Store a piece of a backup for `init`; see `NodeApi`."""
+        self._founding.receive_backup(name, offset, data, self._clock())
+
     def change_members(
         self, request: MembersRequest, on_reply: OnReply, *, timeout_ms: int = 10_000
     ) -> None:
-        """Add, remove, promote, demote or replace a node; reply when the change is committed."""
+        """Add, remove, promote, demote, replace or move a node; reply when the change is committed."""
 
         def on_changed(reply: RequestAnswered | RequestFailed) -> None:
             if isinstance(reply, RequestFailed):
@@ -504,7 +522,7 @@ class Node:
         is_stalled = self._is_stalled(now)
         leader = None if is_stalled else engine.leader
         role = "follower" if is_stalled else engine.role
-        why = self._why_not_ready(now)
+        why, members = self._why_not_ready(now), engine.committed_members
         here = NodeStatus(
             id=self.settings.node,
             http=self.settings.http,
@@ -550,7 +568,7 @@ class Node:
             level=self.machine.level,
             cluster_id=self.cluster_id,
             memory=self._memory,
-            voters=() if engine.members is None else engine.members.voters,
+            voters=() if members is None else members.voters,
         )
 
     @property
@@ -602,11 +620,12 @@ class Node:
     def disconnected(self, peer: str) -> None:
         """The connection to `peer` is closed."""
         self._peers.disconnect(peer)
-        self._founding.forget(peer)
+        # Its data folder can be exchanged now, and this node may be restarted before it is back.
+        self._store_at = self._status_at = self._clock()
         self.wall_clock.forget(peer)
         self.engine.disconnected(peer)
 
-    def receive(self, peer: str, frame: bytes) -> None:
+    def receive(self, sender: PeerHello, frame: bytes) -> None:
         """Queue a frame from an authenticated peer for the next round.
 
         If a slow disk delays the round and too many frames are queued, the frame is dropped. Peers
@@ -614,7 +633,7 @@ class Node:
         """
         self._inbox_bytes += len(frame)
         if self._inbox_bytes <= self.settings.inbox_bytes_max:
-            self._inbox.append((peer, frame))
+            self._inbox.append((sender, frame))
 
     def receiving(self, peer: str) -> None:
         """A part of a frame has arrived from `peer`."""
@@ -640,6 +659,7 @@ class Node:
             whether `wait_for_disk` must be called before `end_round`. It may run in a thread. Until `end_round`, no other round may begin, but all other methods may be
             called.
         """
+        self.identity.check_not_a_copy()
         now = self._clock()
         # A leader may keep its role over a longer stop if the other nodes were stopped as well.
         stood_still = now - self._round_at - self.settings.engine.check_quorum
@@ -650,8 +670,8 @@ class Node:
         if self._dismantling is not None and not next(self._dismantling, False):
             self._dismantling = None
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
-        for peer, frame in inbox:
-            self._on_frame(peer, frame, now)
+        for sender, frame in inbox:
+            self._on_frame(sender, frame, now)
         self._follow_leadership(now)
         if now >= self._sweep_at:
             self._sweep_at = now + self.settings.sweep_every
@@ -722,6 +742,7 @@ class Node:
         for seq in dict(self._pending.items()):
             self._fail(seq, error)
         self._reads.close()
+        self._founding.close()
         self.engine.close()
 
     # ---- called by the engine
@@ -769,14 +790,10 @@ class Node:
         """Apply committed members: they are not part of the state. Refuse those that were removed."""
         self.machine.skip(index)
         self._admission.removed = members.removed
-        self._follow(self.engine.members)
+        self._follow_peers()
 
     def follow_members(self, members: Members | None, settled: Members | None) -> None:
         """Use the members in force: report them, and connect to them."""
-        names = self.settings.peers if members is None else members.nodes
-        others = [name for name in names if name != self.settings.node]
-        self._peers.follow(others)
-        self.wall_clock.follow(len(others))
         self._admission.members = members
         if settled is not None:
             self._admission.removed = settled.removed
@@ -788,7 +805,19 @@ class Node:
                 # Requests of an earlier node with this name have lower numbers.
                 self.identity.raise_boot(ours.first_start)
                 self._origin = Origin(self.identity.node, self.identity.boot)
-        self._follow(members)
+        self._admission.on_change()
+
+    def _follow_peers(self) -> None:
+        """Report the members, connect to them, and close the connections that are no longer allowed."""
+        settings, engine = self.settings, self.engine
+        names = self._members_admin.shown() or settings.peers
+        others = [name for name in names if name != settings.node]
+        self._peers.follow(others)
+        self.wall_clock.follow(len(others))
+        has_leader = engine.leader is not None
+        self._follow(
+            addresses_to_dial(settings.node, engine.members, settings.peers, has_leader=has_leader)
+        )
 
     def dump(self) -> Iterable[bytes]:
         """Return the state of the machine in chunks."""
@@ -1000,6 +1029,7 @@ class Node:
             if not engine.is_leader:
                 self._cluster_clock.follow()
                 self._batcher.clear()
+            self._admission.lead(engine.is_leader)
             self._status_at = now
             if engine.leader is not None:
                 self._settle_handover()
@@ -1037,8 +1067,6 @@ class Node:
         self._slots_asked = 0
         self._sealed_at = now
         self._cluster_clock.lead(now, self.machine.now_ms)
-        if self._admission.lead():
-            self._follow(self.engine.members)
         # The followers are ready when they know what is committed.
         self._status_at = now
         if self.machine.level < self.machine.newest:
@@ -1105,6 +1133,7 @@ class Node:
         error = errors.NotReady(_DIVERGED) if self._diverged else None
         self._reads.sweep(now, _no_leader(None) if is_lost else error)
         self._members_admin.step(now)
+        self._founding.step(now)
         if leader is not None:
             for question in self._reads.lost(now):
                 self._send(leader, ReadRequest(question))
@@ -1170,7 +1199,7 @@ class Node:
         self._upgradable_since = min(self._upgradable_since, now)
         after = self.settings.finish_upgrade_after
         is_due = after is not None and now >= self._upgradable_since + after
-        if is_due or now < self._new_until or self.machine.tokens.last == 0:
+        if is_due or self.machine.tokens.last == 0:
             self._upgradable_since = math.inf
             self.issue(RaiseLevel(level, self.settings.version))
 
@@ -1249,7 +1278,8 @@ class Node:
 
     # ---- from peers
 
-    def _on_frame(self, peer: str, frame: bytes, now: float) -> None:
+    def _on_frame(self, sender: PeerHello, frame: bytes, now: float) -> None:
+        peer = sender.node
         self._peers.hear(peer, now)
         try:
             message = frames.decode(frame)
@@ -1257,15 +1287,17 @@ class Node:
             # The frame is from a node with another version, or caused by a bug. Ignore it.
             self.counters.frames_refused += 1
             return
-        handler = _HANDLERS.get(type(message))
-        if handler is not None:
-            handler(self, peer, message, now)
-        else:
-            self.engine.receive(peer, cast(RaftMessage, message))
-
-    def _on_vote(self, peer: str, vote: VoteResponse | PreVoteResponse, now: float) -> None:
-        if not self._admission.is_replaced(peer):
-            self.engine.receive(peer, vote)
+        admission, engine = self._admission, self.engine
+        if not admission.admit_message(sender, message):
+            return
+        if isinstance(message, RaftMessage):
+            engine.receive(peer, message)
+            admission.note(sender.identity, sender.start, copies.stored_by_sender(message, engine))
+            return
+        if type(message) is Status:
+            admission.learn(sender, message, copies.position_at(engine, engine.last_index))
+            self.identity.check_not_a_copy()
+        _HANDLERS[type(message)](self, peer, message, now)
 
     def _on_forward(self, peer: str, forward: Forward, now: float) -> None:
         if not self.engine.is_leader:
@@ -1298,37 +1330,20 @@ class Node:
         if index:
             self._digests.receive(peer, index, digest)
         self.wall_clock.hear(peer, status.wall_ms)
-        from_leader = status.role == "leader" and status.term == self.engine.term
-        if self._admission.learn_starts(status.starts, from_leader=from_leader):
-            self._follow(self.engine.members)
-        if from_leader:
+        if status.role == "leader" and status.term == self.engine.term:
             self._cluster_clock.see(now, status.now_ms)
             self._note_commit(now, status.commit_index)
 
-    def _on_founding(self, peer: str, status: FoundingStatus, now: float) -> None:
-        members = self.engine.members
-        if members is not None:
-            if not status.founders:
-                # The peer missed the foundation, or was added and has not received the log yet.
-                self._members_admin.welcome(peer, status.identity)
-        elif status.founders:
-            founders = decode_members(status.founders)
-            ours = founders.nodes.get(self.settings.node)
-            if ours is not None and ours.identity == self.identity.unique:
-                self._found(founders)
-        else:
-            self._founding.hear(peer, status)
-            self._consider_founding()
+    def _on_founding_request(self, peer: str, request: FoundingRequest, now: float) -> None:
+        self._founding.on_request(peer, request, now)
 
-    def _consider_founding(self) -> None:
-        if self.engine.members is None and (founders := self._founding.members()) is not None:
-            self._found(founders)
+    def _on_founding_response(self, peer: str, response: FoundingResponse, now: float) -> None:
+        self._founding.on_response(peer, response, now)
 
-    def _found(self, founders: Members) -> None:
-        if self.engine.last_index == 1:
-            self.engine.found(founders)
-            self._new_until = self._clock() + _NEW_S
-            self._status_at = self._clock()  # Tell the peers at the end of this round.
+    def _on_founded(self, level: int) -> None:
+        if level > self.machine.level:
+            # As the first command, because the first clients may already use new features.
+            self.issue(RaiseLevel(level, self.settings.version))
 
     def _on_members_request(self, peer: str, request: MembersRequest, now: float) -> None:
         self._members_admin.on_request(peer, request)
@@ -1355,11 +1370,13 @@ class Node:
         if self._cluster_clock.leads:
             self._note_commit(now, self.engine.applied_index)
             self._consider_disks(interval_s)
-        founding = self._members_admin.founding_status() or self._founding.status()
+        committed = copies.position_at(self.engine, self.engine.commit_index)
+        self._admission.note(self.identity.unique, self.identity.start, committed)
+        if now >= self._store_at:
+            self._store_at = now + _STORE_EVERY_S
+            self._admission.store()
         for peer in self._peers.connected:
             self._send_status(peer)
-            if founding.founders or self.engine.members is None:
-                self._send(peer, founding)
 
     def _measure_capacity(self, now: float) -> None:
         engine, state_bytes = self.engine, self.machine.bytes_max
@@ -1398,6 +1415,7 @@ class Node:
                 backup_at_ms=self._backup_at_ms,
                 access=self.settings.access,
                 expired_certificates=self.expired_certificates,
+                acknowledged=self._admission.acknowledged(),
             ),
         )
 
@@ -1419,20 +1437,8 @@ class Node:
                 f"stopped for {stalled_ms} ms: its disk does not respond, or the process was "
                 f"suspended"
             )
-        if engine.leader is None and self._admission.refused_by:
-            peer, refusal = next(iter(self._admission.refused_by.items()))
-            return f"{peer} refuses this node: {refusal.detail}"
-        members = engine.members
-        if members is None:
-            if any(peer.cluster_id for peer in self._admission.peers.values()):
-                return "this node is not a member of the cluster: run coterie members add"
-            return (
-                "waiting for all peers, to found a cluster"
-                if self.settings.bootstrap
-                else "its peers belong to no cluster either: start all nodes with bootstrap"
-            )
-        if self.settings.node not in members.nodes:
-            return "this node was removed from the cluster"
+        if not self._is_member or (engine.leader is None and self._admission.refused_by):
+            return self._why_not_a_member(now)
         if engine.leader is None:
             return "no leader"
         if engine.is_leader and not engine.is_settled_leader:
@@ -1445,6 +1451,19 @@ class Node:
         if not engine.is_leader and not self._peers.is_connected(engine.leader):
             return "the leader is not reachable"
         return None
+
+    def _why_not_a_member(self, now: float) -> str:
+        members, name = self.engine.members, self.settings.node
+        for peer, refusal in self._admission.refused_by.items():
+            return f"{peer} refuses this node: {refusal.detail}"
+        if members is None:
+            return self._founding.advice(now)
+        if name not in members.nodes:
+            return "this node was removed from the cluster, or has not received its addition yet"
+        return (
+            f"the members in the log name another data folder for {name}; if this does not end, run "
+            f"coterie members replace {name}"
+        )
 
     def _note_commit(self, now: float, commit_index: int) -> None:
         """Note what the leader has committed at this time."""
@@ -1541,11 +1560,10 @@ _HANDLERS: dict[type[PeerMessage], Callable[..., None]] = {
     ReadRequest: Node._on_read_request,
     ReadResponse: Node._on_read_answer,
     Status: Node._on_status,
-    FoundingStatus: Node._on_founding,
+    FoundingRequest: Node._on_founding_request,
+    FoundingResponse: Node._on_founding_response,
     MembersRequest: Node._on_members_request,
     MembersResponse: Node._on_members_response,
     TransferRequest: Node._on_transfer_request,
     TransferResponse: Node._on_transfer_answer,
-    PreVoteResponse: Node._on_vote,
-    VoteResponse: Node._on_vote,
 }

@@ -18,7 +18,7 @@ class NodeStatus:
     newest_level: the newest feature level that its version reads; None if it has not reported recently.
     diverged: its state differs from that of this node; for this node, from that of most nodes.
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
-    it has the log), lost (a member that came back without its data) or none. replaces: the node that is
+    it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
     removed when this one is a voter.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates: see
     `Status`.
@@ -106,19 +106,19 @@ class Peers:
 
     @property
     def connected(self) -> list[str]:
-        """Return the peers with an outbound connection, in order of their names."""
+        """Return the connected peers, in order of their names."""
         return sorted(self._connected)
 
     def is_connected(self, peer: str | None) -> bool:
-        """Return whether the outbound connection to a peer is established."""
+        """Return whether messages can be sent to a peer."""
         return peer in self._connected
 
     def connect(self, peer: str) -> None:
-        """The outbound connection to `peer` is established."""
+        """The connection to `peer` is established."""
         self._connected.add(peer)
 
     def disconnect(self, peer: str) -> None:
-        """The outbound connection to `peer` is closed."""
+        """The connection to `peer` is closed."""
         self._connected.discard(peer)
 
     def follow(self, names: Iterable[str]) -> None:

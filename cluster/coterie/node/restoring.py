@@ -1,33 +1,42 @@
-"""Make a new cluster from a backup, or from the data folders that are left of a lost one.
+"""The first state of a cluster that is restored from a backup, or from the data folders of a lost one.
 
 Fencing tokens and log positions must never decrease, also for clients and resources that have seen
 later ones than the backup. The new cluster therefore starts at a position that depends on the time, see
-`raised_index`. Everything here runs while no node runs.
+`raised_index`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
-import secrets
-import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from coterie import __version__
+from coterie.api.access import DeleteToken
+from coterie.api.base import Command
+from coterie.api.levels import LevelNotSupported
 from coterie.api.sessions import CloseSession
+from coterie.errors import Refused
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from coterie.replication.backups import BackupInfo, BackupReader, read_state
-from coterie.replication.base import NO_OP, REGULAR
-from coterie.replication.disk import LOCK_NAME, OsDisk
+from coterie.replication.backups import (
+    BackupInfo,
+    BackupInvalid,
+    BackupReader,
+    read_state,
+    write_backup,
+)
+from coterie.replication.base import REGULAR
+from coterie.replication.disk import LOCK_NAME
+from coterie.replication.engine import FirstState
 from coterie.replication.identity import Identity
 from coterie.replication.journal import Journal
 from coterie.replication.snapshots import SnapshotStore
 from coterie.wire import batch, snapshot
 from coterie.wire.frames import SnapshotHead
-from coterie.wire.members import Member, Members, encode_members
 
 EPOCH_S: Final = 1_767_225_600
 """2026-01-01. Positions of restored clusters count from here, and stay below 2**53 for 270 years."""
@@ -39,24 +48,71 @@ _RAISE_WITHOUT_CLOCK: Final = 1 << 32
 
 
 class FolderUnusable(Exception):
-    """A data folder cannot be read, or cannot be created here. The message explains what to do."""
+    """A data folder cannot be read. The message explains what to do."""
 
 
-@dataclass(slots=True)
-class SavedState:
-    """The state of a lost cluster.
+@dataclass(frozen=True, slots=True)
+class RestoreOptions:
+    """How to restore a backup.
 
     Attributes:
-        cluster, node: names of the cluster, and of the node whose state this is.
-        term: of the last log entry.
-        wall_ms: time of the last log entry or of the backup, in ms since 1970.
+        backup: name of its upload.
+        above: a fencing token that all new ones must exceed.
+        keep_tokens: ids of the access tokens that stay valid, or "*"; None if there must be none.
     """
 
-    cluster: str
-    node: str
-    term: int
-    wall_ms: int
-    machine: Machine
+    backup: str
+    above: int = 0
+    keep_tokens: Sequence[str] | None = None
+
+
+class Upload:
+    """A backup that a client sends in pieces. It is kept in memory, like the state in it."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._reader = BackupReader("the uploaded backup")
+        self._chunks: list[bytes] = []
+
+    def append(self, name: str, offset: int, data: bytes) -> None:
+        """Add the next piece, or ignore a repeated one.
+
+        Raises:
+            Refused: an earlier piece is missing, or this one is damaged.
+        """
+        self._check(name)
+        if offset > self._reader.size:
+            raise _invalid(f"offset: {offset}; expected {self._reader.size}, the bytes so far")
+        try:
+            if offset == self._reader.size:
+                self._chunks += self._reader.feed(data)
+        except BackupInvalid as error:
+            raise _invalid(str(error)) from None
+
+    def load(self, name: str, level: int) -> tuple[BackupInfo, Machine]:
+        """Return the complete backup. This may run in a thread.
+
+        Args:
+            level: the newest feature level that all nodes read.
+        Raises:
+            Refused: it is incomplete or invalid, or needs a later version.
+        """
+        self._check(name)
+        try:
+            return self._reader.finish(), Machine.load(snapshot.decode(self._chunks), level)
+        except (BackupInvalid, LevelNotSupported, ValueError) as error:
+            raise _invalid(str(error)) from None
+
+    def _check(self, name: str) -> None:
+        if name != self.name:
+            raise _invalid(
+                f'backup: this node has no upload "{name}", because it was restarted or another '
+                "upload has begun; send the backup again"
+            )
+
+
+def _invalid(detail: str) -> Refused:
+    return Refused(detail, code="backup_invalid", status=409, reason={})
 
 
 def raised_index(last: int, now_ms: int) -> int:
@@ -74,46 +130,54 @@ def raised_index(last: int, now_ms: int) -> int:
     return index if index > last else last + _RAISE_WITHOUT_CLOCK
 
 
-def read_backup(file: Path) -> tuple[BackupInfo, SavedState]:
-    """Read a backup, and check all of it.
+def first_state(upload: Upload, options: RestoreOptions, *, now_ms: int, level: int) -> FirstState:
+    """Return the state with which a restored cluster begins. This may run in a thread.
 
     Raises:
-        BackupInvalid: it is incomplete or damaged.
-        OSError, ValueError: it cannot be read.
+        Refused: see `Upload.load`; or the operator has not decided about the access tokens.
     """
-    reader = BackupReader(str(file))
-    machine = Machine.load(snapshot.decode(read_state(file, reader)))
-    info = reader.finish()
-    return info, SavedState(info.cluster, info.node, info.term, info.wall_ms, machine)
+    info, machine = upload.load(options.backup, level)
+    deleted = _tokens_to_delete(machine, options.keep_tokens)
+    renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
+    # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
+    term = max(info.term + 1, machine.index // INDEXES_PER_S)
+    head = SnapshotHead(machine.index, term, level=machine.level)
+    chunks = list(snapshot.encode(machine.dump()))
+    # Loaded again, so that this node begins exactly like the others.
+    return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), level))
 
 
-def read_newest(folders: Sequence[Path]) -> SavedState:
-    """Return the state of the data folder with the newest log, including its last entries.
+def _tokens_to_delete(machine: Machine, keep: Sequence[str] | None) -> list[str]:
+    """Return the access tokens to delete. The backup cannot show which were deleted after it."""
+    tokens = machine.access.tokens.names
+    unknown = sorted(set(keep or ()) - {"*", *tokens})
+    if unknown or (keep is None and tokens):
+        listed = "".join(f"\n  {id} of {token.principal}" for id, token in tokens.items())
+        problem = f'the backup has no token "{unknown[0]}"' if unknown else "not given"
+        raise Refused(
+            f"keep_tokens: {problem}; access tokens that were deleted after the backup would work "
+            f"again, so choose which of these to keep (--keep-tokens all, none or ID,…):{listed}",
+            code="tokens_undecided",
+            status=409,
+            reason={},
+        )
+    return [] if keep is None or "*" in keep else [id for id in tokens if id not in keep]
 
-    Raises:
-        FolderUnusable: a folder is in use, or has no data.
-        JournalCorrupt, SnapshotCorrupt, IdentityMismatch, OSError: a folder is damaged.
-    """
-    ends = {folder: _SavedFolder(folder).end for folder in folders}
-    # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
-    return _SavedFolder(max(ends, key=ends.__getitem__)).replay()
 
-
-def renew(saved: SavedState, *, now_ms: int) -> None:
+def renew(
+    machine: Machine, *, now_ms: int, above: int = 0, deleted_tokens: Sequence[str] = ()
+) -> None:
     """Change the state for a new cluster.
 
-    Positions, tokens, ids and the term are raised. All sessions are closed. Requests that waited are withdrawn,
-    because their connections are closed, and the outcomes stored for the old nodes are dropped.
-    Idempotency-Keys are kept.
+    Positions, tokens and ids are raised. All sessions are closed. Requests that waited are withdrawn, because their
+    connections are closed, and the outcomes stored for the old nodes are dropped. Idempotency-Keys are kept.
     """
-    machine = saved.machine
-    index = raised_index(max(machine.index, machine.tokens.last), now_ms)
+    index = raised_index(max(machine.index, machine.tokens.last, above), now_ms)
     machine.tokens.last = index - 1
     for primitive in machine.primitives:
         primitive.skip_ids(index)
-    # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
-    saved.term = max(saved.term + 1, index // INDEXES_PER_S)
-    commands = [CloseSession(session.id) for session in machine.sessions]
+    commands: list[Command] = [CloseSession(session.id) for session in machine.sessions]
+    commands += map(DeleteToken, deleted_tokens)
     origins = machine.requests.origins
     # The first group of a new start withdraws the waits of the previous one.
     groups = [Group(Origin(node, known.boot + 1), 1, ()) for node, known in origins.items()]
@@ -125,66 +189,29 @@ def renew(saved: SavedState, *, now_ms: int) -> None:
     origins.clear()
 
 
-def write_folders(
-    saved: SavedState, folders: dict[str, Path], cluster: str, addresses: Mapping[str, str]
-) -> None:
-    """Write the data folder of each member of a new cluster.
-
-    Args:
-        folders: by the name of the node; each must be empty or missing.
-        cluster: name of the new cluster.
-        addresses: of the nodes, for connections between them. Nodes without one are found by the
-            `peers` in the settings of the others.
+def read_backup(file: Path) -> tuple[BackupInfo, Machine]:
+    """Read a backup, and check all of it.
 
     Raises:
-        FolderUnusable: a folder is not empty.
-        DiskFailed, OSError: a disk operation failed.
+        BackupInvalid: it is incomplete or damaged.
+        OSError, ValueError: it cannot be read.
     """
-    for folder in folders.values():
-        check_empty(folder)
-    # The nodes of the old cluster are refused, because their cluster has another id.
-    members = Members(
-        secrets.token_hex(16),
-        {node: Member(addresses.get(node, ""), secrets.token_hex(16)) for node in folders},
-    )
-    for node, folder in folders.items():
-        folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder, prefix="restoring-") as temporary:
-            work = Path(temporary)
-            disk = OsDisk(work)
-            try:
-                _write(disk, saved, node, cluster, members)
-            finally:
-                disk.close()
-            (work / LOCK_NAME).unlink()
-            # Without an identity, a node refuses to start: the folder is complete with the last file.
-            for file in sorted(work.iterdir(), key=lambda path: path.name == "identity"):
-                file.rename(folder / file.name)
-        final = OsDisk(folder)
-        final.sync_directory()
-        final.close()
+    reader = BackupReader(str(file))
+    machine = Machine.load(snapshot.decode(read_state(file, reader)))
+    return reader.finish(), machine
 
 
-def check_empty(folder: Path) -> None:
-    """Raise FolderUnusable if a folder contains anything."""
-    if folder.exists() and any(path.name != "lost+found" for path in folder.iterdir()):
-        raise FolderUnusable(f"{folder} is not empty; use a new folder")
+def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
+    """Write a backup of the data folder with the newest log, including its last entries.
 
-
-def _write(disk: OsDisk, saved: SavedState, node: str, cluster: str, members: Members) -> None:
-    identity = members.nodes[node].identity
-    made = Identity.open(disk, cluster=cluster, node=node, fresh_unique=identity)
-    machine = saved.machine
-    chunks = snapshot.encode(machine.dump())
-    head = SnapshotHead(
-        machine.index, saved.term, level=machine.level, members=encode_members(members)
-    )
-    SnapshotStore(disk).write(head, chunks)
-    journal = Journal.open(disk, on_used=made.learn_segment)
-    journal.setCurrentTerm(saved.term, None)
-    journal.add(NO_OP, machine.index, saved.term)
-    journal.sync()
-    journal._destroy()
+    Raises:
+        FolderUnusable: a folder is in use, or has no data.
+        JournalCorrupt, SnapshotCorrupt, IdentityMismatch, OSError: a folder is damaged.
+    """
+    ends = {folder: _SavedFolder(folder).end for folder in folders}
+    # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
+    info, machine = _SavedFolder(max(ends, key=ends.__getitem__)).replay()
+    write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
 
 
 class _SavedFolder:
@@ -208,10 +235,10 @@ class _SavedFolder:
             (self._journal[-1][2], self._journal[-1][1]) if self._journal else (0, 0),
         )
         """Term and position of the last entry."""
-        if self.end == (0, 0):
+        if self.end <= (0, 1):
             raise FolderUnusable(f"{folder}: the node has no data; use the folder of another one")
 
-    def replay(self) -> SavedState:
+    def replay(self) -> tuple[BackupInfo, Machine]:
         """Load the snapshot, and apply all entries after it."""
         latest, machine = self._snapshots.latest, Machine()
         if latest is not None:
@@ -223,8 +250,17 @@ class _SavedFolder:
                 machine.apply(index, batch.decode(command[1:]))
             else:
                 machine.skip(index)
-        identity, wall_ms = self._identity, machine.core.wall_ms
-        return SavedState(identity.cluster, identity.node, self.end[0], wall_ms, machine)
+        info = BackupInfo(
+            cluster=self._identity.cluster,
+            node=self._identity.node,
+            index=machine.index,
+            term=self.end[0],
+            last_token=machine.tokens.last,
+            level=machine.level,
+            wall_ms=machine.core.wall_ms,
+            version=__version__,
+        )
+        return info, machine
 
 
 class _UnchangedDisk:

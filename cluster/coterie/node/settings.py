@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 
 from coterie.api import levels
 from coterie.replication.engine import EngineSettings
-from coterie.wire.members import Members
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,8 +18,8 @@ class NodeSettings:
     Attributes:
         peers: addresses of the other nodes by name, as the settings name them.
         address: of this node for its peers; may be empty.
-        bootstrap: found a cluster if this data folder and those of all peers are empty.
-        founders: members of a new cluster, if it is certain that all their data folders are empty.
+        listen_first: after its start, an empty node takes part in no foundation for this time, in which
+            members of an existing cluster dial it.
         replace_lost: replace a member that comes back with an empty data folder.
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
@@ -44,8 +43,7 @@ class NodeSettings:
     node: str
     peers: Mapping[str, str] = field(default_factory=dict)
     address: str = ""
-    bootstrap: bool = False
-    founders: Members | None = None
+    listen_first: float = 1.0
     replace_lost: bool = False
     http: str = ""
     version: str = ""

@@ -58,6 +58,13 @@ class BackupInvalid(Exception):
     """The file is not a complete backup; do not use it."""
 
 
+def write_backup(descriptor: int, info: BackupInfo, dump: Dump) -> None:
+    """Write a backup to a pipe or an open file."""
+    chunks = itertools.chain([msgspec.json.encode(info)], dump())
+    head = SnapshotHead(info.index, info.term, level=info.level)
+    write_snapshot(_PipeFile(descriptor), head, chunks)
+
+
 class BackupStream:
     """A backup in progress: a forked child process writes it to a pipe.
 
@@ -77,14 +84,8 @@ class BackupStream:
         Raises:
             DumpFailed: there are too many files or processes.
         """
-
-        def write(sending: int) -> None:
-            chunks = itertools.chain([msgspec.json.encode(info)], dump())
-            head = SnapshotHead(info.index, info.term, level=info.level)
-            write_snapshot(_PipeFile(sending), head, chunks)
-
         self.on_sent = on_sent
-        self._pid, self.pipe = fork_writer(write)
+        self._pid, self.pipe = fork_writer(lambda sending: write_backup(sending, info, dump))
 
     @property
     def is_running(self) -> bool:

@@ -31,7 +31,7 @@ from coterie.wire.frames import (
     SnapshotHead,
     TermNotice,
 )
-from coterie.wire.members import Member, Members, decode_members, encode_members
+from coterie.wire.members import Member, Members, decode_members
 
 REGULAR = b"\x00"
 NO_OP = b"\x01"
@@ -80,7 +80,6 @@ class EngineBase(syncobj.SyncObj):
         *,
         node: str,
         identity: str,
-        founders: Members | None,
         journal: Journal,
         snapshots: SnapshotStore,
         application: Application,
@@ -116,7 +115,7 @@ class EngineBase(syncobj.SyncObj):
         self._heard_at: dict[str, float] = {}
         self._answer_beat = 0
         # Before the base class, whose constructor reads all properties.
-        self._fit_journal(founders)
+        self._fit_journal()
         conf = SyncObjConf(
             autoTick=False,
             password=None,
@@ -181,8 +180,13 @@ class EngineBase(syncobj.SyncObj):
 
     @property
     def members_index(self) -> int:
-        """Log position of the members in force; 1 for the founders."""
+        """Log position of the members in force."""
         return self._members.latest_index
+
+    @property
+    def committed_members(self) -> Members | None:
+        """Like `members`, but without a change that the next leader may take back."""
+        return self._members.committed(self.commit_index)
 
     @property
     def is_voter(self) -> bool:
@@ -263,24 +267,13 @@ class EngineBase(syncobj.SyncObj):
             self._note_members(index, command)
         self._follow_members()
 
-    def found(self, founders: Members) -> None:
-        """Become one of the founders of a cluster. The data folder must be empty."""
-        if self.members is not None or self.last_index > 1 or self.snapshots.latest is not None:
-            raise EngineFault("only a node with an empty data folder can found a cluster")
-        self.journal.clear()
-        self.journal.add(MEMBERS + encode_members(founders), 1, 0)
-        self._note_members(1, self.journal[0][0])
-        self._follow_members()
-        self.tick_wanted = True
-
-    def _fit_journal(self, founders: Members | None) -> None:
+    def _fit_journal(self) -> None:
         """Make the journal continue at the end of the snapshot, or raise an error (G3, G5)."""
         journal, snapshot = self.journal, self.snapshots.latest
         if snapshot is None:
             if len(journal) == 0:
-                # The first entry is the same on all founders and never sent, so it can be created
-                # again. All other nodes get the members from later entries, or a snapshot.
-                journal.add(NO_OP if founders is None else MEMBERS + encode_members(founders), 1, 0)
+                # The first entry is never sent. In folders of release 0.2.0, it may contain the founders.
+                journal.add(NO_OP, 1, 0)
             elif journal[0][1] != 1:
                 raise EngineFault(
                     f"the journal starts at entry {journal[0][1]}, but there is no snapshot of "

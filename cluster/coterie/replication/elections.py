@@ -177,8 +177,6 @@ class Elections(CatchUp):
         return log_is_current((last_term, last_index), (self.journal[-1][2], self.last_index))
 
     def _on_prevote_request(self, peer: Peer, request: PreVoteRequest) -> None:
-        if self.members is None:
-            return
         if request.next_term <= self.term:
             self._post(peer.id, TermNotice(term=self.term))
         elif not self._leader_is_alive() and self._log_is_current(
@@ -192,11 +190,8 @@ class Elections(CatchUp):
             self._count_prevotes()
 
     def _on_vote_request(self, peer: Peer, request: VoteRequest) -> None:
-        # An empty data folder never votes: it may have lost an earlier vote. All others vote for any
-        # candidate with a good log, because the newest members may not have arrived here yet
-        # (thesis, 4.2.3).
-        if self.members is None:
-            return
+        # Every node votes for any candidate with a good log, because the newest members may not have
+        # arrived here yet (thesis, 4.2.3). The candidate checks which data folder has voted.
         if request.term < self.term:
             self._post(peer.id, TermNotice(term=self.term))
             return

@@ -19,8 +19,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 
+import msgspec
 from pysyncobj.config import FAIL_REASON
 
 from coterie.replication.application import Application, ProposalResult
@@ -41,6 +42,7 @@ from coterie.wire.frames import (
     PreVoteResponse,
     RaftMessage,
     Snapshot,
+    SnapshotHead,
     SnapshotResponse,
     TermNotice,
     TimeoutNow,
@@ -53,10 +55,19 @@ __all__ = [
     "Application",
     "Engine",
     "EngineSettings",
+    "FirstState",
     "ProposalResult",
     "check_library",
     "use_clock",
 ]
+
+
+class FirstState(NamedTuple):
+    """The state with which a restored cluster begins: a snapshot, and what `decode` returned for it."""
+
+    head: SnapshotHead
+    chunks: list[bytes]
+    decoded: Any
 
 
 class Engine(Elections):
@@ -65,9 +76,8 @@ class Engine(Elections):
     Args:
         node: name of this node.
         identity: of its data folder.
-        founders: members of a new cluster, if the journal is empty, and the same on all of them.
-            None: wait until a leader adds this node, or `found` is called.
-        journal, snapshots: recovered from the same disk.
+        journal, snapshots: recovered from the same disk. If they are empty, the node waits for a leader,
+            or for `found`.
         dumper: writes this node's snapshots in the background.
         background: runs the decoding of received snapshots.
         application: the state machine and the source of commands.
@@ -81,7 +91,6 @@ class Engine(Elections):
         *,
         node: str,
         identity: str,
-        founders: Members | None,
         journal: Journal,
         snapshots: SnapshotStore,
         dumper: Dumper,
@@ -101,7 +110,6 @@ class Engine(Elections):
         super().__init__(
             node=node,
             identity=identity,
-            founders=founders,
             journal=journal,
             snapshots=snapshots,
             dumper=dumper,
@@ -124,14 +132,14 @@ class Engine(Elections):
     # ---- a round
 
     def connected(self, peer: str) -> None:
-        """The outbound connection to `peer` is established."""
+        """Messages can be sent to `peer`."""
         self._outbox._onNodeConnected(self._peer(peer))
         if self.is_leader:
             # Begin with a heartbeat, so that the peer knows its leader before a large frame.
             self._SyncObj__raftNextIndex[self._peer(peer)] = self.last_index + 1
 
     def disconnected(self, peer: str) -> None:
-        """The outbound connection to `peer` is closed; recent messages may be lost."""
+        """The connection to `peer` is closed; recent messages may be lost."""
         self._outbox._onNodeDisconnected(self._peer(peer))
         self._pipelines[peer].clear()
 
@@ -311,6 +319,10 @@ class Engine(Elections):
         return True
 
     def _send_append(self, peer: Peer, message: dict[str, Any]) -> None:
+        if peer.id in self._learners and self._is_being_demoted(peer.id):
+            # With this entry it could not be elected, and would not vote for the nodes that lack it.
+            self._let_out(peer)
+            return
         if "serialized" in message:
             self._send_snapshot(peer, message["serialized"])
             return
@@ -452,6 +464,30 @@ class Engine(Elections):
 
     # ---- members: G14 ----
 
+    def found(self, members: Members, state: FirstState | None = None) -> None:
+        """Begin the log of a new cluster, durably. The others get it when they have elected this node.
+
+        Args:
+            state: of a restored cluster.
+        """
+        if self.members is not None or self.last_index > 1:
+            raise EngineFault("only a node with an empty data folder can found a cluster")
+        if state is None:
+            command = MEMBERS + encode_members(members)
+            self.journal.add(command, 2, 0)
+            self.journal.sync()
+            self._note_members(2, command)
+            self._follow_members()
+        else:
+            # The journal must have the term before the snapshot exists.
+            self._SyncObj__setCurrentTerm(max(self.term, state.head.term), None)
+            self.journal.sync()
+            head = msgspec.structs.replace(state.head, members=encode_members(members))
+            self._install(self.snapshots.write(head, state.chunks), state.decoded)
+        # No other node can be elected, so wait only for the connections.
+        self._SyncObj__raftElectionDeadline = self._now() + self.settings.heartbeat
+        self.tick_wanted = True
+
     def change_members(self, members: Members, on_done: Callable[[str | None], None]) -> None:
         """Replace the members. They are in force immediately.
 
@@ -474,6 +510,9 @@ class Engine(Elections):
         self._SyncObj__commandsWaitingCommit[index].append((self.term, on_outcome))
         self._note_members(index, command)
         self._follow_members()
+        if not self._voters:
+            # The tick of this round commits the entry, which must be on disk by then (G2).
+            self.journal.sync()
         self._SyncObj__sendAppendEntries()
         self.tick_wanted = True
 
@@ -493,6 +532,16 @@ class Engine(Elections):
         fresh = self._now() - self.settings.check_quorum
         heard = 1 + sum(self._heard_at.get(name, fresh) > fresh for name in others)
         return None if heard > len(members.voters) / 2 else "no_majority"
+
+    def _is_being_demoted(self, learner: str) -> bool:
+        """Return whether a learner is a voter of the committed members, with the same data folder."""
+        before, after = self.committed_members, self.members
+        if before is None or after is None:
+            return False
+        return (
+            learner in before.voters
+            and before.nodes[learner].identity == after.nodes[learner].identity
+        )
 
     def _has_log(self, learner: str) -> bool:
         """Return whether a learner has nearly the whole log."""

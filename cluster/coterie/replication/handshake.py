@@ -13,7 +13,8 @@ CBOR is decoded, before the other side has proved that it knows the secret.
 The dialler proves itself first, so an unknown client learns neither a name nor a MAC. Every MAC
 covers all previous bytes, so messages cannot be removed, reordered or replayed. The two roles use
 different labels, so messages cannot be reflected. Each side may send REFUSED with a reason at any
-point; it is not authenticated and only used for the log.
+point. After a valid PROOF, it also has who and a MAC: the dialler may have to learn that it was
+removed, that its data folder is an old copy, or that a cluster exists.
 
 Each direction has its own key, derived from the secret, both nonces and the whole exchange. The
 connection is authenticated, but not encrypted; use certificates (TLS) for encryption.
@@ -69,9 +70,12 @@ class HandshakeRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PeerSession:
-    """The result of a handshake: what the authenticated peer said, and the key of each direction."""
+    """The result of a handshake: what the authenticated peer and this node said, and the key of each
+    direction.
+    """
 
     hello: PeerHello
+    own: PeerHello
     send_key: bytes = field(repr=False)
     receive_key: bytes = field(repr=False)
 
@@ -105,6 +109,7 @@ class _Side:
         self._said = b""
         self._peer: str | None = None
         self._expected = 0
+        self._prk = b""
 
     def receive(self, data: bytes) -> bytes:
         """Process bytes from the other side.
@@ -167,18 +172,23 @@ class _Side:
             reason = Reason(body[0])
         except (IndexError, ValueError):
             self._refuse(Reason.MALFORMED, "refused for an unknown reason", silent=True)
-        self._on_refused(PeerRefusal(reason, _DESCRIPTIONS[reason]))
+        self._on_refused(reason, body[1:])
         raise HandshakeRefused(
             reason, f"refused by the other side: {_DESCRIPTIONS[reason]}", peer=self._peer
         )
 
-    def _on_refused(self, refusal: PeerRefusal) -> None:
+    def _on_refused(self, reason: Reason, proof: bytes) -> None:
         """The other side has refused this node."""
+
+    def _proof_of_refusal(self, reason: Reason) -> bytes:
+        """Return the bytes that follow the reason in REFUSED."""
+        return b""
 
     def _refuse(self, reason: Reason, detail: str, *, silent: bool = False) -> NoReturn:
         # A dialler that has received WELCOME is connected: only frames may follow.
         silent = silent or self._expected == _WELCOME
-        final_bytes = b"" if silent else _message(_REFUSED, bytes((reason,)))
+        body = bytes((reason,)) + self._proof_of_refusal(reason)
+        final_bytes = b"" if silent else _message(_REFUSED, body)
         raise HandshakeRefused(reason, detail, peer=self._peer, final_bytes=final_bytes)
 
     def _unpack_nonce(self, body: bytes) -> bytes:
@@ -196,10 +206,10 @@ class _Side:
         nonce: bytes = _VERSION_AND_NONCE.unpack(body)[1]
         return nonce
 
-    def _admit(self, peer: PeerHello) -> None:
-        refusal = self._admission.admit(peer)
+    def _admit(self, peer: PeerHello, own: PeerHello | None = None) -> None:
+        refusal = self._admission.admit(peer, own)
         if refusal is not None:
-            self._refuse(*refusal)
+            self._refuse(refusal.reason, refusal.detail)
 
 
 class Dialler(_Side):
@@ -209,7 +219,6 @@ class Dialler(_Side):
         super().__init__(admission, nonce)
         self._target = target
         self._expected = _CHALLENGE
-        self._prk = b""
 
     def hello(self) -> bytes:
         """Return the first bytes to send on a new connection."""
@@ -225,14 +234,21 @@ class Dialler(_Side):
     def _prove(self, body: bytes, whole: bytes) -> bytes:
         self._prk = _extract(self._nonce + self._unpack_nonce(body), self._admission.secrets[0])
         self._said += whole
-        fields = msgspec.json.encode(_Proof(self._admission.hello(), self._target))
+        self._own = self._admission.hello(self._target)
+        fields = msgspec.json.encode(_Proof(self._own, self._target))
         mac = _mac(self._prk, b"coterie dialler", self._said + fields)
         proof = _message(_PROOF, mac + fields)
         self._said += proof
         self._expected = _WELCOME
         return proof
 
-    def _on_refused(self, refusal: PeerRefusal) -> None:
+    def _on_refused(self, reason: Reason, proof: bytes) -> None:
+        mac, fields = proof[:_MAC_BYTES], proof[_MAC_BYTES:]
+        expected = _mac(self._prk, b"coterie refusal %d" % reason, self._said + fields)
+        is_proven = self._expected == _WELCOME and hmac.compare_digest(mac, expected)
+        if is_proven:
+            self._admission.meet(self._decode(fields, PeerHello))
+        refusal = PeerRefusal(reason, _DESCRIPTIONS[reason], is_proven)
         self._admission.refused_by[self._target] = refusal
 
     def _enter(self, body: bytes, whole: bytes) -> None:
@@ -241,12 +257,13 @@ class Dialler(_Side):
             self._refuse(Reason.SECRET, _STRANGER)
         hello = self._decode(fields, PeerHello)
         self._peer = hello.node
+        self._admission.meet(hello)
         if hello.node != self._target:
             self._refuse(Reason.WRONG_NODE, f"connected to {hello.node} instead of {self._target}")
-        self._admit(hello)
+        self._admit(hello, self._own)
         self._admission.refused_by.pop(self._target, None)
         forth, back = _keys(self._prk, self._said + whole)
-        self.session = PeerSession(hello, send_key=forth, receive_key=back)
+        self.session = PeerSession(hello, self._own, send_key=forth, receive_key=back)
 
 
 class Listener(_Side):
@@ -285,10 +302,12 @@ class Listener(_Side):
 
     def _welcome(self, body: bytes, whole: bytes) -> bytes:
         admission = self._admission
-        prk = self._check_proof(body)
+        self._prk = prk = self._check_proof(body)
+        self._said += whole
         proof = self._decode(body[_MAC_BYTES:], _Proof)
         hello, target = proof.hello, proof.target
         self._peer = hello.node
+        admission.meet(hello)
         if hello.node == admission.node:
             self._refuse(Reason.ITSELF, f"{hello.node} has the same name as this node")
         if self.certified is not None and hello.node not in self.certified:
@@ -300,12 +319,18 @@ class Listener(_Side):
                 f"{hello.node} wanted to connect to {target}, but this is {admission.node}",
             )
         self._admit(hello)
-        self._said += whole
-        fields = msgspec.json.encode(admission.hello())
+        own = admission.hello(hello.node)
+        fields = msgspec.json.encode(own)
         welcome = _message(_WELCOME, _mac(prk, b"coterie listener", self._said + fields) + fields)
         forth, back = _keys(prk, self._said + welcome)
-        self.session = PeerSession(hello, send_key=back, receive_key=forth)
+        self.session = PeerSession(hello, own, send_key=back, receive_key=forth)
         return welcome
+
+    def _proof_of_refusal(self, reason: Reason) -> bytes:
+        if self._peer is None:
+            return b""
+        fields = msgspec.json.encode(self._admission.hello(self._peer))
+        return _mac(self._prk, b"coterie refusal %d" % reason, self._said + fields) + fields
 
     def _check_proof(self, body: bytes) -> bytes:
         """Return the key of the secret that the dialler has used."""
@@ -335,12 +360,12 @@ _DESCRIPTIONS = {
         "coterie members add"
     ),
     Reason.IDENTITY: (
-        "this node has lost its data: restore the data folder, or run coterie members replace; if "
-        "most nodes have lost their data, run coterie recover"
+        "this node has lost its data: run coterie members replace, and never put back a copy of the "
+        "folder; if most nodes have lost their data, run coterie recover"
     ),
     Reason.START: (
-        "it knows a later start of this node: the data folder is an old copy, or was copied from a "
-        "running node; use an empty one and run coterie members replace"
+        "it knows that this node has acknowledged more: the data folder is an old copy; use an empty "
+        "one and run coterie members replace"
     ),
     Reason.LEVEL: "the cluster uses features that this version does not know; upgrade this node",
 }

@@ -1,5 +1,5 @@
-"""The identity of a data folder: cluster, node, a random id, and the numbers of its starts and of its
-peers'.
+"""The identity of a data folder: cluster, node, a random id, and its starts and those of its peers (see
+`copies.py`).
 
 It also stores the number of the newest journal segment. If that segment were removed, the other
 segments would not show it, and votes and acknowledged entries would be lost.
@@ -12,14 +12,16 @@ request ids unique across restarts.
 from __future__ import annotations
 
 import zlib
+from collections.abc import Mapping
 
 import msgspec
 
+from coterie.replication import copies
 from coterie.replication.disk import Disk
+from coterie.wire.frames import Acknowledged, Position
 
 _FORMAT = 2
 _STARTS_MAX = 100
-_HISTORY_MAX = 100
 _NAME = "identity"
 _TEMPORARY = "identity.tmp"
 
@@ -39,6 +41,10 @@ class _Stored(msgspec.Struct):
     history: list[str] = []
     starts: dict[str, str] = {}
     format: int = 1
+    cluster_id: str = ""
+    began: dict[str, Position] = {}
+    acknowledged: Acknowledged = {}
+    refused_by: str = ""
 
 
 class Identity:
@@ -65,8 +71,8 @@ class Identity:
             fresh_unique: random id for a new folder.
             start: random text for this start; default: `fresh_unique`.
         Raises:
-            IdentityMismatch: the folder belongs to another cluster or node, or its identity is
-                missing.
+            IdentityMismatch: the folder belongs to another cluster or node, is known to be an old
+                copy, or its identity is missing.
         """
         names = disk.names()
         if _NAME in names:
@@ -93,8 +99,9 @@ class Identity:
                 disk.unlink(name)
         stored.boot += 1
         stored.history.append(f"{stored.boot:010}-{(start or fresh_unique)[:8]}")
-        del stored.history[:-_HISTORY_MAX]
+        del stored.history[: -copies.HISTORY_MAX]
         identity = cls(disk, stored)
+        identity.check_not_a_copy()
         identity._store()
         return identity
 
@@ -130,6 +137,52 @@ class Identity:
     @property
     def history(self) -> tuple[str, ...]:
         return tuple(self._stored.history)
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster that this folder joined while it was empty; empty for a founder."""
+        return self._stored.cluster_id
+
+    def join(self, cluster_id: str) -> None:
+        """Store the cluster durably, before the node votes or stores an entry."""
+        self._stored.cluster_id = cluster_id
+        self._store()
+
+    @property
+    def began(self) -> Mapping[str, Position]:
+        """By start, the position of this folder before the node received any message."""
+        return self._stored.began
+
+    def begin(self, position: Position) -> None:
+        """Store the position at which this start begins."""
+        stored = self._stored
+        stored.began = copies.latest({**stored.began, self.start: position}, copies.HISTORY_MAX)
+        self._store()
+
+    def mark_as_copy(self, witness: str) -> None:
+        """Store that the node `witness` has proved that this folder is an old copy."""
+        self._stored.refused_by = witness
+        self._store()
+
+    def check_not_a_copy(self) -> None:
+        """Raise IdentityMismatch after `mark_as_copy`, also in all later starts."""
+        if witness := self._stored.refused_by:
+            raise IdentityMismatch(
+                f"the data folder is an old copy: {witness} knows that {self.node} has acknowledged "
+                "more, or runs with another copy; start it with an empty folder, and run coterie "
+                f"members replace {self.node}"
+            )
+
+    @property
+    def acknowledged(self) -> Acknowledged:
+        """What the peers have acknowledged, as it was last stored."""
+        return self._stored.acknowledged
+
+    def store_acknowledged(self, acknowledged: Acknowledged) -> None:
+        """Store what the peers have acknowledged, unless it is unchanged."""
+        if acknowledged != self._stored.acknowledged:
+            self._stored.acknowledged = acknowledged
+            self._store()
 
     @property
     def segment(self) -> int:

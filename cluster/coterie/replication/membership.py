@@ -33,6 +33,14 @@ class MembersLog:
         """The entry with the latest members; 0 without any."""
         return self._indexes[-1] if self._indexes else 0
 
+    def committed(self, commit_index: int) -> Members | None:
+        """Return the latest members that are known to be committed, or else the only ones.
+
+        A change begins only after the previous one is committed.
+        """
+        is_changing = self.latest_index > commit_index and len(self._members) > 1
+        return self._members[-2] if is_changing else self.latest
+
     def at(self, index: int) -> Members | None:
         """Return the members in force at `index`; None if this node does not know them."""
         position = bisect_right(self._indexes, index)

@@ -3,10 +3,9 @@
 The transport does not interpret frames. The handshake identifies the sender, and a tag protects the
 integrity of each frame.
 
-Every node opens a connection to every peer and only sends on it; it receives on the connection that
-the peer opened. A network failure in one direction therefore stops messages in one direction only,
-and there is one active connection per direction. The address of a peer is independent of its
-identity, so there may be a proxy.
+Every node opens a connection to every peer whose address it knows, and sends on it. Without one, it
+sends on the connection that the peer has opened (`dialling.py`). The address of a peer is independent
+of its identity, so there may be a proxy.
 
 A frame consists of its length (u32), a tag of 16 bytes (keyed BLAKE2b over a frame counter and the
 payload), and the payload. A frame without payload is a ping: the dialler sends one every `ping_s`
@@ -31,7 +30,8 @@ from functools import partial
 from hashlib import blake2b
 from typing import Protocol, cast
 
-from coterie.replication.admission import Admission
+from coterie.replication.admission import Admission, PeerHello
+from coterie.replication.dialling import Addresses, Observer, Senders
 from coterie.replication.handshake import (
     NONCE_BYTES,
     Dialler,
@@ -40,6 +40,7 @@ from coterie.replication.handshake import (
     PeerSession,
 )
 from coterie.wire.frames import FRAME_BYTES_MAX
+from coterie.wire.members import split_address
 
 logger = logging.getLogger(__name__)
 
@@ -79,7 +80,7 @@ class TransportTimeouts:
     silence_s: float = 2.0
     handshake_s: float = 2.0
     redial_min_s: float = 0.05
-    redial_max_s: float = 1.0
+    redial_max_s: float = 0.5
     steady_s: float = 0.5
     goodbye_s: float = 0.5
 
@@ -91,24 +92,18 @@ class RandomSource(Protocol):
         """Return a number of at least 0 and less than 1."""
 
 
-class Receiver(Protocol):
+class Receiver(Observer, Protocol):
     """Receives frames and connection events. It is called in the event loop; an exception closes
     the connection.
     """
 
-    def on_frame(self, peer: str, data: bytes) -> None:
+    def on_frame(self, sender: PeerHello, data: bytes) -> None:
         """Receive a frame from an authenticated peer. Several frames may arrive in direct
         succession.
         """
 
     def on_receiving(self, peer: str) -> None:
         """A part of a frame has arrived from an authenticated peer."""
-
-    def on_connected(self, peer: str) -> None:
-        """The outbound connection to this peer is established: `send` works."""
-
-    def on_disconnected(self, peer: str) -> None:
-        """The outbound connection to this peer is closed; buffered frames may be lost."""
 
 
 @dataclass(slots=True)
@@ -156,7 +151,7 @@ class Transport:
     Args:
         admission: introduces this node, and decides which peers are accepted.
         listen: (host, port) with port 0 for any free port, or a bound socket.
-        peers: (host, port) of the nodes to connect to, by name; `follow` replaces them.
+        connect_to: for some addresses of peers, that of a proxy to connect to instead.
         receiver: receives frames and connection events.
         clock: monotonic seconds.
         rng: random numbers for the delay between attempts to connect; not used for secrets.
@@ -177,10 +172,10 @@ class Transport:
         *,
         admission: Admission,
         listen: tuple[str, int] | socket.socket,
-        peers: Mapping[str, tuple[str, int]],
         receiver: Receiver,
         clock: Callable[[], float],
         rng: RandomSource,
+        connect_to: Mapping[str, str] | None = None,
         ssl_server: ssl.SSLContext | None = None,
         ssl_client: ssl.SSLContext | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
@@ -193,7 +188,8 @@ class Transport:
         self._logged_errors: defaultdict[str, set[str]] = defaultdict(set)
         self._admission = admission
         self._listen = listen
-        self._dial_addresses = dict(peers)
+        self._dial_addresses: Addresses = {}
+        self._connect_to = connect_to or {}
         self._receiver = receiver
         self._clock = clock
         self._rng = rng
@@ -205,17 +201,17 @@ class Transport:
         self._socket: socket.socket | None = None
         self._outbound: dict[str, _Outbound] = {}
         self._inbound: dict[str, _Inbound] = {}
+        self._senders: Senders[_Wire] = Senders(receiver)
         self._open: dict[_Wire, None] = {}
         # Handshakes in progress, oldest first.
         self._welcoming: dict[asyncio.Task[None], None] = {}
         self._pinging: asyncio.Task[None] | None = None
         self._dialling: dict[str, asyncio.Task[None]] = {}
         self._redial_now: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
-        self._unflushed: list[_Outbound] = []
+        self._unflushed: list[_Wire] = []
         self._flush_is_due = False
         self.flushes_itself = True
         self._is_closed = False
-        self.follow(peers)
 
     async def start(self) -> None:
         """Listen, and start to connect to all peers. Returns before any peer is connected.
@@ -228,10 +224,10 @@ class Transport:
         self._pinging = asyncio.create_task(self._send_pings())
         self.follow(self._dial_addresses)
 
-    def follow(self, peers: Mapping[str, tuple[str, int]]) -> None:
-        """Connect to these peers from now on, and to no others."""
+    def follow(self, peers: Addresses) -> None:
+        """Dial these peers from now on, and close the connections that are no longer admitted."""
         moved = {peer for peer, at in peers.items() if self._dial_addresses.get(peer) != at}
-        self._dial_addresses = dict(peers)
+        self._dial_addresses = peers
         for peer in peers:
             self.stats.setdefault(peer, PeerStats())
         if self._pinging is None or self._is_closed:
@@ -239,9 +235,8 @@ class Transport:
         for peer in self._dialling.keys() - peers.keys():
             self._dialling.pop(peer).cancel()
         for wire in (*self._outbound.values(), *self._inbound.values()):
-            # The members have changed: some may have been removed or replaced.
             assert wire.session is not None
-            refusal = self._admission.admit(wire.session.hello)
+            refusal = self._admission.check(wire.session.hello, wire.session.own)
             if refusal is not None:
                 wire.fail(refusal.detail)
         for peer in peers:
@@ -283,6 +278,7 @@ class Transport:
             await wire.lost.wait()
         self._outbound.clear()
         self._inbound.clear()
+        self._senders.chosen.clear()
 
     @property
     def port(self) -> int:
@@ -293,8 +289,8 @@ class Transport:
 
     @property
     def connected(self) -> KeysView[str]:
-        """The peers with an established outbound connection, as a live view."""
-        return self._outbound.keys()
+        """The peers to which frames can be sent, as a live view."""
+        return self._senders.chosen.keys()
 
     def send(self, peer: str, frame: bytes) -> bool:
         """Queue a frame for a peer. Never blocks.
@@ -306,7 +302,7 @@ class Transport:
             (an internal error, which is logged); or the buffer for this peer is full (then the
             connection is reset, and Raft repeats the messages). True does not guarantee delivery.
         """
-        wire = self._outbound.get(peer)
+        wire = self._senders.chosen.get(peer)
         if wire is None or wire.is_dead:
             return False
         size = len(frame)
@@ -340,6 +336,14 @@ class Transport:
     def _flush_later(self) -> None:
         self._flush_is_due = False
         self.flush()
+
+    def _choose_sender(self, peer: str) -> None:
+        if self._is_closed:
+            return
+        inbound = self._inbound.get(peer)
+        if inbound is not None and not inbound.hello.revision:
+            inbound = None  # Release 0.2.0 would close the connection.
+        self._senders.choose(peer, self._outbound.get(peer), inbound)
 
     # Inbound connections.
 
@@ -424,6 +428,7 @@ class Transport:
         logger.info("peer %s connected to us from %s", peer, wire.address)
         # The peer is running, so connect without a delay.
         self._redial_now[peer].set()
+        self._choose_sender(peer)
 
     def _left(self, wire: _Inbound) -> None:
         session = wire.session
@@ -432,6 +437,7 @@ class Transport:
         elif self._inbound.get(session.peer) is wire:
             del self._inbound[session.peer]
             logger.info("peer %s has disconnected from us: %s", session.peer, wire.error)
+            self._choose_sender(session.peer)
 
     def _note_refusal(self, wire: _Inbound) -> None:
         error = wire.error or "it disconnected"
@@ -459,7 +465,10 @@ class Transport:
         pace, redial_now, wait_s = self._pace, self._redial_now[peer], self._pace.redial_min_s
         while True:
             redial_now.clear()
-            wire = await self._dial(peer)
+            # The connection remains if a peer is not dialled for a while.
+            wire = self._outbound.get(peer)
+            for address in self._dial_addresses[peer]:
+                wire = wire or await self._dial(peer, self._connect_to.get(address, address))
             if wire is not None:
                 since = self._clock()
                 await wire.lost.wait()
@@ -481,9 +490,9 @@ class Transport:
             except TimeoutError:
                 pass
 
-    async def _dial(self, peer: str) -> _Outbound | None:
+    async def _dial(self, peer: str, address: str) -> _Outbound | None:
         """Try once to connect; return the established connection, or None after storing the reason."""
-        host, port = self._dial_addresses[peer]
+        host, port = split_address(address)
         wire = _Outbound(self, peer, Dialler(self._admission, peer, os.urandom(NONCE_BYTES)))
         try:
             async with asyncio.timeout(self._pace.handshake_s):
@@ -504,7 +513,7 @@ class Transport:
         except (OSError, UnicodeError) as error:
             wire.fail(f"{error}")
         if wire.session is None:
-            self._note(peer, f"connecting to {host}:{port}: {wire.error}")
+            self._note(peer, f"connecting to {address}: {wire.error}")
             return None
         return wire
 
@@ -513,18 +522,18 @@ class Transport:
         wire.stats.connects += 1
         self._logged_errors[wire.peer].clear()
         logger.info("connected to peer %s", wire.peer)
-        self._receiver.on_connected(wire.peer)
+        self._choose_sender(wire.peer)
 
     def _lost(self, wire: _Outbound) -> None:
         if self._is_closed or self._outbound.get(wire.peer) is not wire:
             return
         del self._outbound[wire.peer]
         self._note(wire.peer, wire.error or "it closed the connection")
-        self._receiver.on_disconnected(wire.peer)
+        self._choose_sender(wire.peer)
 
     def _note(self, peer: str, error: str) -> None:
         self.stats[peer].last_error = error
-        # The node tries to connect to a stopped peer every second, and behind a proxy the errors
+        # The node tries to connect to a stopped peer twice a second, and behind a proxy the errors
         # alternate. Log each error only once until the peer is connected.
         logged = self._logged_errors[peer]
         if error not in logged and len(logged) < LOGGED_ERRORS_MAX:
@@ -558,7 +567,10 @@ class Transport:
 
 
 class _Wire(asyncio.Protocol):
-    """One connection: first a handshake, then frames."""
+    """One connection: first a handshake, then frames in both directions."""
+
+    hello: PeerHello
+    """Of the peer, after the handshake."""
 
     def __init__(self, owner: Transport, side: Dialler | Listener):
         self.ready = asyncio.Event()
@@ -579,6 +591,8 @@ class _Wire(asyncio.Protocol):
         self._needed = _HEAD_BYTES
         self._sent = 0
         self._received = 0
+        self.outbox: list[bytes] = []
+        self._outbox_bytes = 0
 
     @property
     def was_open(self) -> bool:
@@ -606,7 +620,7 @@ class _Wire(asyncio.Protocol):
         if buffer:
             buffer += data
             if len(buffer) < self._needed:
-                self.on_part()
+                self._owner._receiver.on_receiving(self.hello.node)
                 return
             data = bytes(buffer)
             buffer.clear()
@@ -652,9 +666,42 @@ class _Wire(asyncio.Protocol):
         if self._transport is not None and not self.lost.is_set():
             self._transport.close()
 
+    def waiting_bytes(self) -> int:
+        """Number of bytes that the socket has not accepted yet."""
+        assert self._transport is not None
+        return self._outbox_bytes + self._transport.get_write_buffer_size()
+
+    def put(self, payload: bytes) -> None:
+        """Queue a frame."""
+        self.outbox += (self.seal(payload), payload)
+        self._outbox_bytes += _HEAD_BYTES + len(payload)
+
+    def flush(self) -> None:
+        """Write the queued frames to the socket, with few calls and copies."""
+        outbox, self.outbox = self.outbox, []
+        size, self._outbox_bytes = self._outbox_bytes, 0
+        transport = self._transport
+        if not outbox or self.is_dead or transport is None:
+            return
+        if size < _ALONE_BYTES:
+            transport.write(b"".join(outbox))
+            return
+        together: list[bytes] = []
+        for part in outbox:
+            if len(part) < _ALONE_BYTES:
+                together.append(part)
+                continue
+            transport.write(b"".join(together))
+            together.clear()
+            transport.write(part)
+        if together:
+            transport.write(b"".join(together))
+
     def ping(self) -> None:
         """Send a ping, unless the other side does not read, or is receiving data anyway."""
         assert self._transport is not None
+        # Tags include a counter, so frames must be sent in the order in which they were created.
+        self.flush()
         waiting = self._transport.get_write_buffer_size()
         if not self.is_dead and waiting < _UNREAD_BYTES_MAX:
             self._transport.write(self.seal(b""))
@@ -669,12 +716,6 @@ class _Wire(asyncio.Protocol):
 
     def on_session(self, session: PeerSession) -> None:
         raise NotImplementedError
-
-    def on_frame(self, payload: bytes) -> None:
-        raise NotImplementedError
-
-    def on_part(self) -> None:
-        """More bytes of an incomplete frame have arrived."""
 
     def on_lost(self) -> None:
         raise NotImplementedError
@@ -696,7 +737,7 @@ class _Wire(asyncio.Protocol):
         session = self._side.session
         if session is None:
             return b""
-        self.session = session
+        self.session, self.hello = session, session.hello
         self._send_tag = blake2b(key=session.send_key, digest_size=_TAG_BYTES)
         self._receive_tag = blake2b(key=session.receive_key, digest_size=_TAG_BYTES)
         self.heard_s = self._owner._clock()
@@ -729,7 +770,9 @@ class _Wire(asyncio.Protocol):
             self._received += 1
             position = start + size
             if size:
-                self.on_frame(payload)
+                self.stats.frames_in += 1
+                self.stats.bytes_in += size
+                self._owner._receiver.on_frame(self.hello, payload)
                 if self.is_dead:
                     return
         self._needed = needed
@@ -738,7 +781,7 @@ class _Wire(asyncio.Protocol):
 
 
 class _Inbound(_Wire):
-    """A connection opened by a peer: receives its frames."""
+    """A connection opened by a peer."""
 
     def __init__(self, owner: Transport, address: str, side: Listener):
         super().__init__(owner, side)
@@ -755,76 +798,27 @@ class _Inbound(_Wire):
         super().connection_made(transport)
 
     def on_session(self, session: PeerSession) -> None:
-        self._peer = session.peer
-        self._deliver = self._owner._receiver.on_frame
         self._owner._adopt(self, session)
-
-    def on_frame(self, payload: bytes) -> None:
-        stats = self.stats
-        stats.frames_in += 1
-        stats.bytes_in += len(payload)
-        self._deliver(self._peer, payload)
-
-    def on_part(self) -> None:
-        self._owner._receiver.on_receiving(self._peer)
 
     def on_lost(self) -> None:
         self._owner._left(self)
 
 
 class _Outbound(_Wire):
-    """A connection opened by this node: sends frames, and receives pings."""
+    """A connection opened by this node."""
 
     def __init__(self, owner: Transport, peer: str, side: Dialler):
         super().__init__(owner, side)
         self.peer = peer
-        self.outbox: list[bytes] = []
-        self._outbox_bytes = 0
         self._sent_at_ping = 0
 
-    def waiting_bytes(self) -> int:
-        """Number of bytes that the socket has not accepted yet."""
-        assert self._transport is not None
-        return self._outbox_bytes + self._transport.get_write_buffer_size()
-
-    def put(self, payload: bytes) -> None:
-        """Queue a frame."""
-        self.outbox += (self.seal(payload), payload)
-        self._outbox_bytes += _HEAD_BYTES + len(payload)
-
     def ping(self) -> None:
-        # Tags include a counter, so frames must be sent in the order in which they were created.
-        self.flush()
         if self._sent == self._sent_at_ping:
             super().ping()
         self._sent_at_ping = self._sent
 
-    def flush(self) -> None:
-        """Write the queued frames to the socket, with few calls and copies."""
-        outbox, self.outbox = self.outbox, []
-        size, self._outbox_bytes = self._outbox_bytes, 0
-        transport = self._transport
-        if not outbox or self.is_dead or transport is None:
-            return
-        if size < _ALONE_BYTES:
-            transport.write(b"".join(outbox))
-            return
-        together: list[bytes] = []
-        for part in outbox:
-            if len(part) < _ALONE_BYTES:
-                together.append(part)
-                continue
-            transport.write(b"".join(together))
-            together.clear()
-            transport.write(part)
-        if together:
-            transport.write(b"".join(together))
-
     def on_session(self, session: PeerSession) -> None:
         self._owner._established(self)
-
-    def on_frame(self, payload: bytes) -> None:
-        self.fail("it sent a frame on an outbound connection")
 
     def on_lost(self) -> None:
         self._owner._lost(self)

@@ -20,6 +20,7 @@ from coterie.node import schedules
 from coterie.node.membership import change
 from coterie.node.peers import ClusterStatus, NodeStatus
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
+from coterie.node.restoring import RestoreOptions
 from coterie.node.settings import Counters
 from coterie.replication.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
@@ -29,6 +30,11 @@ from coterie.wire.members import Member, Members
 
 def _ignore(reply: RequestAnswered | RequestFailed) -> None:
     """Ignore the reply to an internal command."""
+
+
+def _initialized() -> Refused:
+    detail = "n1 already belongs to a cluster; to found a new one, all nodes must be empty"
+    return Refused(detail, code="already_initialized", status=409, reason={})
 
 
 @dataclass(slots=True)
@@ -133,6 +139,12 @@ class LocalNode:
 
     def finish_upgrade(self, on_reply: OnReply) -> None:
         self.submit(RaiseLevel(levels.LEVEL, "0"), on_reply)
+
+    def init(self, restore: RestoreOptions | None, on_reply: OnReply) -> None:
+        raise _initialized()
+
+    def receive_backup(self, name: str, offset: int, data: bytes) -> None:
+        raise _initialized()
 
     def change_members(self, request: MembersRequest, on_reply: OnReply) -> None:
         try:

@@ -376,6 +376,7 @@ class ProcessCluster(Closing):
             try:
                 cluster.prepare(log_level=self._log_level)
                 await _start_quietly(cluster)
+                await cluster.init(within_s=ms_of(READY_WITHIN) / 1_000)
                 await cluster.until_ready(within_s=ms_of(READY_WITHIN) / 1_000)
             except (CannotStart, TimeoutError) as error:
                 await cluster.kill()

@@ -25,6 +25,10 @@ Key = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 Fingerprint = Annotated[bytes, msgspec.Meta(max_length=64)]
 Word = Annotated[str, msgspec.Meta(max_length=64)]
 Text = Annotated[str, msgspec.Meta(max_length=1024)]
+Position = tuple[Count, Count, Count]
+"""The current term of a node, and term and index of an entry in its log."""
+Acknowledged = Annotated[dict[Text, dict[Word, Position]], msgspec.Meta(max_length=64)]
+"""By data folder and start, the highest position that a node is known to have stored."""
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -236,6 +240,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     backup_at_ms: Count | None = None
     access: bool | None = None
     expired_certificates: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
+    acknowledged: Acknowledged = {}
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):
@@ -253,24 +258,34 @@ class TransferResponse(PeerMessage, frozen=True, tag=26):
     error: Text | None
 
 
-class FoundingStatus(PeerMessage, frozen=True, tag=27):
-    """Sent by a node that belongs to no cluster yet, and in response to it.
+# Tag 27 was used by release 0.2.0, whose nodes founded a cluster by themselves.
 
-    identity: of its data folder. bootstrap: it founds a cluster if all nodes are empty. peers:
-    addresses of all nodes as its settings name them. founders: the encoded `Members` of a cluster that
-    was just founded, from one of its members.
+
+class FoundingRequest(PeerMessage, frozen=True, tag=30):
+    """Asks an empty node whether the sender may found a cluster of the nodes `names`."""
+
+    id: Count
+    names: Annotated[tuple[NodeName, ...], msgspec.Meta(max_length=64)]
+
+
+class FoundingResponse(PeerMessage, frozen=True, tag=31):
+    """If `error` is None, the sender agrees.
+
+    identity: of its data folder. newest_level, wall_ms: see `Status`.
     """
 
+    id: Count
+    error: Word | None
+    detail: Text
     identity: Text
-    bootstrap: bool
-    peers: Annotated[dict[NodeName, Text], msgspec.Meta(max_length=64)]
-    founders: bytes = b""
+    newest_level: Count
+    wall_ms: Count
 
 
 class MembersRequest(PeerMessage, frozen=True, tag=28):
     """Asks the leader to change the members.
 
-    action: add, remove, promote, demote or replace. address: `host:port` of the node for its peers.
+    action: add, remove, promote, demote, replace or update. address: `host:port` of the node for its peers.
     by: the node that replaces it, or that a new one replaces. voter: promote a new node when it has
     the log.
     """
@@ -312,7 +327,8 @@ NODE_MESSAGES = (
     Status,
     TransferRequest,
     TransferResponse,
-    FoundingStatus,
+    FoundingRequest,
+    FoundingResponse,
     MembersRequest,
     MembersResponse,
 )

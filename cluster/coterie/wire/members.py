@@ -19,7 +19,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """One node of the cluster.
 
     Attributes:
-        address: `host:port` for connections from peers. A node's own `peers` setting overrides it.
+        address: `host:port` for connections from peers.
         identity: random id of its data folder. A node with another one has lost its data.
         is_voter: counts in majorities. A learner only receives the log.
         promote: make this learner a voter as soon as it has the log.

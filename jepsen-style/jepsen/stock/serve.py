@@ -201,29 +201,14 @@ class Door:
         return web.json_response({"code": f"reason_{reason}", "definite": definite}, status=503)
 
 
-def addresses(file: Path) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return a node's settings, and the address of every node by name.
-
-    The address of a peer is in the peer's own settings; this node's settings contain the address of
-    the link.
-    """
-    settings = tomllib.loads(file.read_text(encoding="utf-8"))
-    own = {
-        peer: tomllib.loads((file.parent / f"{peer}.toml").read_text(encoding="utf-8"))["listen"]
-        for peer in settings["peers"]
-    }
-    return settings, own
-
-
-async def serve(settings: dict[str, Any], own: dict[str, str], folder: Path) -> None:
+async def serve(settings: dict[str, Any], folder: Path) -> None:
     """Run a node until SIGTERM.
 
     Args:
-        own: address of every node by name.
         folder: for the journal and the dump file.
     """
-    name, listen, peers = settings["node"], settings["listen"], settings["peers"]
-    others = [Member(own[peer], dial) for peer, dial in peers.items() if peer != name]
+    name, listen, own = settings["node"], settings["listen"], settings["peers"]
+    others = [Member(address, link) for address, link in settings["connect_to"].items()]
     store = Store(Member(listen, listen), others, folder)
     app = web.Application()
     app.add_routes(Door(store, name, {address: peer for peer, address in own.items()}).routes())
@@ -240,5 +225,5 @@ async def serve(settings: dict[str, Any], own: dict[str, str], folder: Path) -> 
 
 if __name__ == "__main__":
     config = Path(sys.argv[sys.argv.index("--config") + 1])
-    known, listening = addresses(config)
-    asyncio.run(serve(known, listening, config.parent / known["data"]))
+    known = tomllib.loads(config.read_text(encoding="utf-8"))
+    asyncio.run(serve(known, config.parent / known["data"]))

@@ -1,0 +1,65 @@
+"""Recognize an old copy of a data folder: it lacks votes and entries that its node has acknowledged.
+
+Each start of a node has an id, and its folder records the position at which the start began. The other
+nodes remember the highest position that each start has acknowledged. A folder is an old copy if it does
+not know one of these starts, or if it began a later start below such a position.
+
+A position is (current term, term of an entry, its index). Within a term, a node never removes an entry that it
+has acknowledged, so the position of a real folder never falls below an acknowledged one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from coterie.replication.base import EngineBase
+from coterie.wire.frames import Append, AppendResponse, Position, RaftMessage
+
+HISTORY_MAX: Final = 100
+"""Number of its own starts that a data folder remembers."""
+
+STARTS_KEPT: Final = 4
+"""Number of starts of each peer whose positions are kept and sent."""
+
+NOTHING: Final = (0, 0, 0)
+
+
+def position_at(engine: EngineBase, index: int) -> Position:
+    """Return the position of this node with an entry of its log."""
+    return engine.term, engine.term_at(index) or 0, index
+
+
+def stored_by_sender(message: RaftMessage, engine: EngineBase) -> Position:
+    """Return a position that the sender of a message has on its disk, after the engine has processed it."""
+    index = 0
+    if type(message) is Append:
+        # Not its entries: a leader sends them before it has stored them.
+        index = min(message.commit_index, engine.commit_index)
+    elif type(message) is AppendResponse and message.success and message.term == engine.term:
+        index = message.next_index - 1
+    return message.term, engine.term_at(index) or 0, index
+
+
+def is_old_copy(
+    history: Sequence[str], began: Mapping[str, Position], acknowledged: Mapping[str, Position]
+) -> bool:
+    """Return whether a data folder contradicts what other nodes have seen of it.
+
+    Args:
+        history: ids of its latest starts, in order.
+        began: its position at the beginning of these starts, where it is known.
+        acknowledged: by start, the highest position that another node has seen.
+    """
+    for start, position in acknowledged.items():
+        is_forgotten = len(history) >= HISTORY_MAX and start < history[0]
+        if start not in history and not is_forgotten:
+            return True
+        if any(later > start and at < position for later, at in began.items()):
+            return True
+    return False
+
+
+def latest(positions: Mapping[str, Position], count: int = STARTS_KEPT) -> dict[str, Position]:
+    """Return the positions of the latest starts."""
+    return dict(sorted(positions.items())[-count:])
