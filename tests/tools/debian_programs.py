@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Find or download programs that tests compare with or use: beanstalkd, promtool, Redis, Chromium.
+"""Find or download programs that tests compare with or use: beanstalkd, promtool, Redis, Chromium, Spin.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
 are skipped; with CI=true, they fail.
@@ -20,6 +20,7 @@ PACKAGES = {
     "promtool": "prometheus",
     "chromium": "chromium-headless-shell",
     "redis-server": "redis-server",
+    "spin": "spin",
 }
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
