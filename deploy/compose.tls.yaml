@@ -50,5 +50,10 @@ services:
       COTERIE_HTTP_TLS_CERT: /certs/n3.pem
       COTERIE_HTTP_TLS_KEY: /certs/n3.key
 
+  init:
+    <<: *node
+    environment:
+      COTERIE_CA: /certs/ca.pem
+
 volumes:
   certs:

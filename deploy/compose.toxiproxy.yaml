@@ -5,7 +5,7 @@
 #     deploy/cut --leader                  # disconnect the leader from all other nodes
 #     deploy/cut heal
 #
-# The address of a peer is independent of its name: n1 connects to toxiproxy:7212 and expects n2.
+# The members keep their real addresses. With `connect_to`, n1 connects to toxiproxy:7212 instead of n2:7201.
 # Ports 17101 to 17103 lead through the proxy, and ports 7101 to 7103 directly to the nodes.
 
 services:
@@ -28,19 +28,19 @@ services:
   n1:
     depends_on: [toxiproxy]
     environment:
-      COTERIE_PEERS: n2=toxiproxy:7212,n3=toxiproxy:7213
+      COTERIE_CONNECT_TO: n2:7201=toxiproxy:7212,n3:7201=toxiproxy:7213
       COTERIE_ADVERTISE_HTTP: http://127.0.0.1:17101
 
   n2:
     depends_on: [toxiproxy]
     environment:
-      COTERIE_PEERS: n1=toxiproxy:7221,n3=toxiproxy:7223
+      COTERIE_CONNECT_TO: n1:7201=toxiproxy:7221,n3:7201=toxiproxy:7223
       COTERIE_ADVERTISE_HTTP: http://127.0.0.1:17102
 
   n3:
     depends_on: [toxiproxy]
     environment:
-      COTERIE_PEERS: n1=toxiproxy:7231,n2=toxiproxy:7232
+      COTERIE_CONNECT_TO: n1:7201=toxiproxy:7231,n2:7201=toxiproxy:7232
       COTERIE_ADVERTISE_HTTP: http://127.0.0.1:17103
 
 configs:

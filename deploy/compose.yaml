@@ -31,8 +31,6 @@ x-environment: &environment
   COTERIE_ACCESS: "off"
   COTERIE_INSECURE: "on"
   COTERIE_PEERS: n1=n1:7201,n2=n2:7201,n3=n3:7201
-  # With new volumes, the nodes found a new cluster. In production, turn this off when the cluster runs.
-  COTERIE_BOOTSTRAP: "on"
   COTERIE_REPLACE_LOST: "on"
 
 services:
@@ -62,6 +60,17 @@ services:
       COTERIE_ADVERTISE_HTTP: http://127.0.0.1:7103
     ports: ["127.0.0.1:7103:7101"]
     volumes: ["n3:/var/lib/coterie"]
+
+  # Founds the cluster if all volumes are new, and exits. In production, run `coterie init` once by hand instead:
+  # after the loss of all volumes, this would found an empty cluster whose fencing tokens start again at 1.
+  init:
+    <<: *node
+    command: ["init", "--if-needed", "--wait", "2m"]
+    environment:
+      COTERIE_ENDPOINTS: n1:7101,n2:7101,n3:7101
+    depends_on: [n1, n2, n3]
+    restart: "no"
+    healthcheck: {disable: true}
 
 volumes:
   n1:

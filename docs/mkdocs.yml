@@ -160,6 +160,7 @@ nav:
   - Operations:
       - operations.md
       - containers.md
+      - kubernetes-restore.md
       - rehearsal.md
       - access.md
       - Settings: reference/settings.md

@@ -23,6 +23,9 @@ patches:
         value: {name: COTERIE_TLS_CA, value: /etc/coterie/ca.pem}
       - op: add
         path: /spec/template/spec/containers/0/env/-
+        value: {name: COTERIE_CA, value: $(COTERIE_TLS_CA)}
+      - op: add
+        path: /spec/template/spec/containers/0/env/-
         value: {name: COTERIE_TLS_CERT, value: /etc/coterie/$(COTERIE_NODE).pem}
       - op: add
         path: /spec/template/spec/containers/0/env/-
@@ -42,6 +45,16 @@ patches:
       - op: add
         path: /spec/template/spec/containers/0/livenessProbe/httpGet/scheme
         value: HTTPS
+  - target:
+      kind: CronJob
+      name: coterie-backup
+    patch: |
       - op: add
-        path: /spec/template/metadata/annotations/prometheus.io~1scheme
-        value: https
+        path: /spec/jobTemplate/spec/template/spec/volumes/-
+        value: {name: tls, secret: {secretName: coterie-tls, items: [{key: ca.pem, path: ca.pem}]}}
+      - op: add
+        path: /spec/jobTemplate/spec/template/spec/containers/0/volumeMounts/-
+        value: {name: tls, mountPath: /etc/coterie, readOnly: true}
+      - op: add
+        path: /spec/jobTemplate/spec/template/spec/containers/0/env/-
+        value: {name: COTERIE_CA, value: /etc/coterie/ca.pem}

@@ -1,15 +1,12 @@
 # kubectl apply --kustomize deploy/kubernetes
 #
-# Create the secret of the cluster first: see secret.example.yaml.
+# Create the secret of the cluster first: see secret.example.yaml. These files neither set the number of nodes nor found
+# a cluster, so you can apply them again at any time: see "Kubernetes" in deploy/README.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-labels:
-  - pairs:
-      app.kubernetes.io/name: coterie
-    includeSelectors: true
-    includeTemplates: true
 resources:
   - services.yaml
   - statefulset.yaml
   - disruption.yaml
   - network.yaml
+  - backup.yaml

@@ -4,8 +4,7 @@ metadata:
   name: coterie
 spec:
   serviceName: coterie-peers
-  # To change this, see "Kubernetes" in deploy/README.md.
-  replicas: 3
+  # No `replicas`: applying this file again would set it back, and stop members. Use `kubectl scale`.
   # Start all pods at once: the first one cannot become ready without a second. Updates still restart
   # one pod at a time, and wait until it is ready.
   podManagementPolicy: Parallel
@@ -19,10 +18,6 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: coterie
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7101"
-        prometheus.io/path: /metrics
     spec:
       # Do not run two nodes on one machine: if it fails, the cluster loses its majority.
       affinity:
@@ -64,13 +59,10 @@ spec:
                   fieldPath: metadata.name
             - name: COTERIE_CLUSTER
               value: coterie
+            # The founders. Nodes that are added later need no entry.
             - name: COTERIE_PEERS
               value: >-
                 coterie-0=coterie-0.coterie-peers:7201,coterie-1=coterie-1.coterie-peers:7201,coterie-2=coterie-2.coterie-peers:7201
-            # Only for the first installation: turn it off when the cluster runs. If all volumes were lost with
-            # it, the nodes would found a new, empty cluster, whose fencing tokens start again at 1.
-            - name: COTERIE_BOOTSTRAP
-              value: "on"
             # A pod whose volume was lost gets the state from the others.
             - name: COTERIE_REPLACE_LOST
               value: "on"
@@ -84,6 +76,9 @@ spec:
             # Clients need an access token; see "Kubernetes" in deploy/README.md.
             - name: COTERIE_ACCESS
               value: "on"
+            # For commands that you run with kubectl exec.
+            - name: COTERIE_ENDPOINTS
+              value: 127.0.0.1:7101
             - name: COTERIE_DATA
               value: /var/lib/coterie/node
             - name: COTERIE_LOG_FORMAT
@@ -150,6 +145,8 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        labels:
+          app.kubernetes.io/name: coterie
       spec:
         accessModes: ["ReadWriteOnce"]
         resources:

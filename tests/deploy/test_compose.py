@@ -48,6 +48,7 @@ class Service(msgspec.Struct, forbid_unknown_fields=True):
     cap_drop: list[str] = []
     security_opt: list[str] = []
     ulimits: dict[str, int] = {}
+    healthcheck: dict[str, bool] = {}
 
 
 class ConfigFile(msgspec.Struct, forbid_unknown_fields=True):
@@ -96,7 +97,7 @@ def links() -> dict[str, dict[str, Any]]:
 
 def test_three_nodes_are_peers(plain: Project) -> None:
     """Each has valid settings, its own name, and the addresses of the others."""
-    assert tuple(plain.services) == NODES
+    assert tuple(plain.services) == (*NODES, "init")
     nodes = {name: node_of(environ_of(plain, name)) for name in NODES}
     for name, node in nodes.items():
         assert node.node == name
@@ -140,12 +141,12 @@ def test_each_direction_between_nodes_has_a_proxy(plain: Project, proxied: Proje
     for name in NODES:
         node = node_of(environ_of(plain, name, proxied))
         assert set(node.peers) == set(NODES) - {name}
-        for peer, at in node.peers.items():
+        for peer, address in node.peers.items():
+            at = node.connect_to[str(address)]
             link = links()[f"{name}-{peer}"]
-            target = node_of(environ_of(plain, peer))
             assert at.host == "toxiproxy"
             assert link["listen"] == f"0.0.0.0:{at.port}"
-            assert link["upstream"] == f"{peer}:{target.listen.port}"
+            assert link["upstream"] == str(address)
             ports.add(at.port)
     assert len(ports) == 6
 
@@ -182,6 +183,9 @@ def test_each_node_can_have_certificates(plain: Project, tmp_path: Path) -> None
         node = node_of({key: it.replace("/certs", str(folder)) for key, it in given.items()})
         assert load_all(node).keys() == {"tls_cert", "http_tls_cert"}
         assert node.advertise_http.startswith("https://127.0.0.1:")
+    init = secured.services["init"]
+    assert init.environment["COTERIE_CA"] == secured.services["n1"].environment["COTERIE_TLS_CA"]
+    assert init.volumes == secured.services["n1"].volumes
 
 
 def test_toxiproxy_has_the_version_of_the_tests(proxied: Project) -> None:

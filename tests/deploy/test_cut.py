@@ -18,7 +18,7 @@ import pytest
 from coterie.cli.local import HOST
 from jepsen.ports import claimed_ports
 from jepsen.progress import progress, until
-from tests.cli.running import clean_environ, coterie
+from tests.cli.running import clean_environ, coterie, finish
 from tests.deploy.files import DEPLOY
 from tests.deploy.test_compose import NODES, environ_of, links, project
 from tests.deploy.test_settings import METRIC
@@ -207,7 +207,7 @@ def ports() -> Iterator[list[int]]:
 
 @contextlib.asynccontextmanager
 async def as_composed(server: Server, ports: list[int], folder: Path) -> AsyncIterator[list[str]]:
-    """Run the nodes of compose.toxiproxy.yaml as processes, with environment variables only.
+    """Run the services of compose.toxiproxy.yaml as processes, with environment variables only.
 
     All hosts and ports of the files are replaced by free ports of the loopback interface.
 
@@ -221,6 +221,9 @@ async def as_composed(server: Server, ports: list[int], folder: Path) -> AsyncIt
             real[address] = f"{HOST}:{ports[len(real)]}"
         return real[address]
 
+    def localized(addresses: str) -> str:
+        return re.sub(r"\w+:\d+", lambda address: local(address[0]), addresses)
+
     for name, link in links().items():
         host, _, port = local(link["upstream"]).partition(":")
         through = int(local(f"toxiproxy:{link['listen'].rpartition(':')[2]}").rpartition(":")[2])
@@ -228,13 +231,13 @@ async def as_composed(server: Server, ports: list[int], folder: Path) -> AsyncIt
     async with contextlib.AsyncExitStack() as processes:
         for name in NODES:
             given = environ_of(project("compose.yaml"), name, project("compose.toxiproxy.yaml"))
-            peers = (pair.split("=") for pair in given["COTERIE_PEERS"].split(","))
             public = given["COTERIE_ADVERTISE_HTTP"].rpartition(":")[2]
             given |= {
                 "COTERIE_DATA": str(folder / name),
                 "COTERIE_HTTP": local(f"{name}:7101"),
                 "COTERIE_LISTEN": local(f"{name}:7201"),
-                "COTERIE_PEERS": ",".join(f"{peer}={local(at)}" for peer, at in peers),
+                "COTERIE_PEERS": localized(given["COTERIE_PEERS"]),
+                "COTERIE_CONNECT_TO": localized(given["COTERIE_CONNECT_TO"]),
                 "COTERIE_ADVERTISE_HTTP": f"http://{local(f'toxiproxy:{public}')}",
             }
             log = processes.enter_context((folder / f"{name}.log").open("wb"))
@@ -242,6 +245,11 @@ async def as_composed(server: Server, ports: list[int], folder: Path) -> AsyncIt
                 coterie("serve", environ=clean_environ(**given), stdout=log, stderr=log)
             )
             processes.callback(send, process, signal.SIGKILL)
+        init = project("compose.yaml").services["init"]
+        environ = clean_environ(**{key: localized(it) for key, it in init.environment.items()})
+        for _ in range(2):  # Each `docker compose up` runs it.
+            code, _, error = await finish(*init.command, environ=environ)
+            assert code == 0, error
         assert len(real) == len(ports)
         yield [local(f"{name}:7101") for name in NODES]
 

@@ -17,6 +17,7 @@ from coterie.cli.serve import command
 from coterie.node import config
 from coterie.node.config import ConfigError
 from tests.deploy.files import DEPLOY, KUBERNETES, SECRET, document, documents, node_of
+from tests.tools import debian_programs
 
 # The oldest supported version, and the newest one of the library.
 VERSIONS = ("1.31", kubernetes_validate.latest_version())
@@ -49,6 +50,11 @@ def container() -> dict[str, Any]:
     return dict(only)
 
 
+def backup_pod() -> dict[str, Any]:
+    """Return the pod template of the CronJob, with its metadata."""
+    return dict(kind("CronJob", "coterie-backup")["spec"]["jobTemplate"]["spec"]["template"])
+
+
 def environ_of(number: int, of: dict[str, Any] | None = None) -> dict[str, str]:
     """Return the environment of a node in a pod, with references resolved."""
     found: dict[str, str] = {}
@@ -74,7 +80,7 @@ def test_all_objects_match_their_schemas(file: str, version: str) -> None:
         kubernetes_validate.validate(each, version, strict=True)
 
 
-def test_the_kustomization_has_all_files_except_the_example() -> None:
+def test_the_kustomization_has_all_files_except_the_examples() -> None:
     """Users create the secret themselves."""
     resources = document(KUBERNETES / "kustomization.yaml")["resources"]
     assert sorted(resources) == [name for name in MANIFESTS if ".example." not in name]
@@ -89,7 +95,11 @@ def test_kubectl_builds_the_kustomization() -> None:
         [program, "kustomize", str(KUBERNETES)], capture_output=True, text=True, check=False
     )
     assert ended.returncode == 0, ended.stderr
-    assert ended.stdout.count("\nkind: ") == 5
+    assert ended.stdout.count("\nkind: ") == 7
+    # Only the nodes have their label, so deleting their claims keeps the backups.
+    for each in yaml.safe_load_all(ended.stdout):
+        if each["metadata"]["name"].startswith("coterie-backup"):
+            assert "app.kubernetes.io/name: coterie\n" not in yaml.safe_dump(each)
 
 
 def test_the_kustomization_with_tls(tmp_path: Path) -> None:
@@ -99,9 +109,13 @@ def test_the_kustomization_with_tls(tmp_path: Path) -> None:
         pytest.skip("kubectl is not on this machine")
     words = [program, "kustomize", str(DEPLOY / "kubernetes-tls")]
     built = subprocess.run(words, capture_output=True, check=True)
-    (made,) = (each for each in yaml.safe_load_all(built.stdout) if each["kind"] == "StatefulSet")
+    objects = {each["kind"]: each for each in yaml.safe_load_all(built.stdout)}
+    made, job = objects["StatefulSet"], objects["CronJob"]
     for version in VERSIONS:
         kubernetes_validate.validate(made, version, strict=True)
+        kubernetes_validate.validate(job, version, strict=True)
+    (backup,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "COTERIE_CA", "value": "/etc/coterie/ca.pem"} in backup["env"]
     assert made["spec"]["template"]["spec"]["volumes"][0]["secret"]["defaultMode"] == 0o440
     (only,) = made["spec"]["template"]["spec"]["containers"]
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
@@ -118,7 +132,7 @@ def test_the_kustomization_with_tls(tmp_path: Path) -> None:
 
 def test_each_pod_has_valid_settings() -> None:
     """Its name is that of the pod, and the other pods are its peers."""
-    replicas = kind("StatefulSet")["spec"]["replicas"]
+    replicas = 3
     nodes = [node_of(environ_of(number)) for number in range(replicas)]
     names = {f"coterie-{number}" for number in range(replicas)}
     service = kind("StatefulSet")["spec"]["serviceName"]
@@ -130,6 +144,28 @@ def test_each_pod_has_valid_settings() -> None:
         mounts = [mount["mountPath"] for mount in container()["volumeMounts"]]
         # Use a folder below the mount, because the root of a volume can contain other files.
         assert any(str(node.data).startswith(f"{mount}/") for mount in mounts)
+
+
+def test_applying_the_files_again_keeps_the_cluster() -> None:
+    """They do not set the number of nodes back, and run no command that founds a cluster."""
+    assert "replicas" not in kind("StatefulSet")["spec"]
+    for file in (*KUBERNETES.iterdir(), *(DEPLOY / "kubernetes-tls").iterdir()):
+        assert not re.search(r"\b(init|recover)\b|BOOTSTRAP", str(documents(file))), file
+
+
+def test_prometheus_scrapes_the_nodes_with_a_token() -> None:
+    """Annotations cannot name a token."""
+    file = DEPLOY / "prometheus.yaml"
+    subprocess.run(
+        [debian_programs.found("promtool"), "check", "config", "--syntax-only", file], check=True
+    )
+    (job,) = document(file)["scrape_configs"]
+    assert job["authorization"]["credentials_file"]
+    assert f'job="{job["job_name"]}"' in (DEPLOY / "alerts.yaml").read_text(encoding="utf-8")
+    port, _, service, *_ = job["dns_sd_configs"][0]["names"][0].split(".")
+    spec = kind("Service", service)["spec"]
+    assert spec["publishNotReadyAddresses"] and port in {f"_{it['name']}" for it in spec["ports"]}
+    assert "annotations" not in kind("StatefulSet")["spec"]["template"]["metadata"]
 
 
 def test_the_command_is_valid() -> None:
@@ -202,12 +238,16 @@ def test_the_termination_grace_period_is_long_enough() -> None:
     assert pod()["terminationGracePeriodSeconds"] >= pause_s + drain_s + 10
 
 
-def test_the_pod_has_minimal_privileges() -> None:
-    assert pod()["securityContext"]["runAsNonRoot"] is True
-    assert pod()["securityContext"]["runAsUser"] == 10001
-    assert pod()["automountServiceAccountToken"] is False
-    assert pod()["enableServiceLinks"] is False
-    assert container()["securityContext"] == {
+PODS = [pod(), backup_pod()["spec"], kind("Pod", "backup-reader")["spec"]]
+
+
+@pytest.mark.parametrize("spec", PODS, ids=lambda spec: spec["containers"][0]["name"])
+def test_pods_have_minimal_privileges(spec: dict[str, Any]) -> None:
+    assert spec["securityContext"]["runAsNonRoot"] is True
+    assert spec["securityContext"]["runAsUser"] == 10001
+    assert spec["automountServiceAccountToken"] is False
+    assert spec["enableServiceLinks"] is False
+    assert spec["containers"][0]["securityContext"] == {
         "allowPrivilegeEscalation": False,
         "readOnlyRootFilesystem": True,
         "capabilities": {"drop": ["ALL"]},
@@ -235,4 +275,4 @@ def test_the_example_secret_is_refused() -> None:
 
 
 def test_the_image_has_the_current_version() -> None:
-    assert container()["image"] == f"coterie:{coterie.__version__}"
+    assert {spec["containers"][0]["image"] for spec in PODS} == {f"coterie:{coterie.__version__}"}

@@ -1,4 +1,4 @@
-"""The systemd unit: valid, secure, and consistent with the program."""
+"""The systemd units: valid, secure, and consistent with the program."""
 
 from __future__ import annotations
 
@@ -39,22 +39,22 @@ def analyze(*arguments: str, unit: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.fixture
-def unit(tmp_path: Path) -> Path:
-    """Return the unit with a program that exists."""
-    text = UNIT.read_text(encoding="utf-8")
+@pytest.fixture(params=sorted(file.name for file in DEPLOY.glob("*.service")))
+def unit(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """Return each unit, with a program that exists."""
+    text = (DEPLOY / request.param).read_text(encoding="utf-8")
     changed = re.sub(
         r"^ExecStart=\S+", f"ExecStart={shutil.which('true')}", text, flags=re.MULTILINE
     )
     assert changed != text
-    file = tmp_path / UNIT.name
+    file = tmp_path / str(request.param)
     file.write_text(changed, encoding="utf-8")
     return file
 
 
 def test_the_unit_is_valid(unit: Path) -> None:
     ended = analyze("verify", "--man=no", unit=unit)
-    assert ended.returncode == 0 and UNIT.name not in ended.stderr, ended.stderr
+    assert ended.returncode == 0 and unit.name not in ended.stderr, ended.stderr
 
 
 def test_the_unit_has_a_low_exposure(unit: Path) -> None:

@@ -1,0 +1,35 @@
+# Not part of the kustomization: a pod in which you can read the backups with kubectl exec. Delete it afterwards, because
+# the CronJob cannot use the volume on another machine in the meantime.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: backup-reader
+spec:
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  terminationGracePeriodSeconds: 1
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    seccompProfile:
+      type: RuntimeDefault
+  containers:
+    - name: reader
+      # Use the image of your nodes.
+      image: coterie:0.3.0.dev0
+      imagePullPolicy: IfNotPresent
+      command: ["sleep", "infinity"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities:
+          drop: ["ALL"]
+      volumeMounts:
+        - name: backups
+          mountPath: /backups
+          readOnly: true
+  volumes:
+    - name: backups
+      persistentVolumeClaim:
+        claimName: coterie-backups
