@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from coterie.cli.local import LocalCluster, members_on_free_ports
+from coterie.cli.local import LocalCluster, as_toml, members_on_free_ports
 
 JOBS = 1_000_000
 PER_BATCH = 1_000
@@ -62,13 +62,10 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
     # Only the number of entries triggers the snapshot, so that it starts after all jobs were put.
     due = jobs // PER_BATCH + 20_000
     table = tomllib.loads(file.read_text()) | {"snapshot_entries": due, "snapshot_bytes": 1 << 40}
-    peers = table.pop("peers", None)
-    lines = [f"{key} = {json.dumps(value)}" for key, value in table.items()]
-    if peers:
-        lines += ["[peers]", *(f'{name} = "{at}"' for name, at in peers.items())]
-    file.write_text("\n".join(lines) + "\n")
+    file.write_text(as_toml(table))
     try:
         await cluster.start()
+        await cluster.init(within_s=READY_WITHIN_S)
         await cluster.until_ready(within_s=READY_WITHIN_S)
         client = Client(member.http.host, member.http.port)
         filled_s = await asyncio.to_thread(client.fill, jobs)

@@ -182,6 +182,7 @@ nav:
           - coterie explain: reference/cli/explain.md
           - coterie fifos: reference/cli/fifos.md
           - coterie import: reference/cli/import.md
+          - coterie init: reference/cli/init.md
           - coterie jobs: reference/cli/jobs.md
           - coterie lock: reference/cli/lock.md
           - coterie locks: reference/cli/locks.md
@@ -189,7 +190,6 @@ nav:
           - coterie quotas: reference/cli/quotas.md
           - coterie recover: reference/cli/recover.md
           - coterie resources: reference/cli/resources.md
-          - coterie restore: reference/cli/restore.md
           - coterie roles: reference/cli/roles.md
           - coterie rooms: reference/cli/rooms.md
           - coterie semaphore: reference/cli/semaphore.md

@@ -109,6 +109,7 @@ async def test_a_node_with_these_certificates(folder: Path, ports: list[int]) ->
             while b'"serving"' not in (line := await node.stdout.readline()):
                 assert line
             assert f"https://127.0.0.1:{http}".encode() in line
+            assert (await finish("init", environ=certified))[0] == 0
             code, out, err = await finish("status", "--wait", "30s", environ=certified)
             assert code == 0, out + err
             # A command that `coterie lock` runs gets the same settings.

@@ -49,6 +49,7 @@ async def fuzz(
     cluster.prepare(log_level="error")
     try:
         await cluster.start()
+        await cluster.init(within_s=60.0)
         await cluster.until_ready(within_s=60.0)
         url = cluster.endpoints[-1]
         chance = (

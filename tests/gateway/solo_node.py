@@ -7,6 +7,7 @@ import random
 from pathlib import Path
 
 from coterie.node.node import Node
+from coterie.node.restoring import RestoreOptions
 from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
 from coterie.replication.disk import OsDisk
@@ -47,10 +48,10 @@ class SoloNode:
             wake=self._wake,
         )
 
-    def lead(self) -> None:
+    def lead(self, restore: RestoreOptions | None = None) -> None:
         """Advance the clock until the node is the leader; an empty one founds its cluster first."""
         if self.node.engine.members is None:
-            self.node.init(None, lambda _reply: None)
+            self.node.init(restore, lambda _reply: None)
         for _ in range(100):
             self.advance(STEP_MS)
             if self.node.status().ready:

@@ -198,6 +198,7 @@ async def test_every_example_works_at_a_real_cluster(tmp_path: Path) -> None:
     cluster.prepare(log_level="error")
     try:
         await cluster.start()
+        await cluster.init(within_s=60.0)
         await cluster.until_ready(within_s=60.0)
         async with aiohttp.ClientSession() as session:
             member = cluster.members["n2"]

@@ -35,6 +35,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     running.prepare()
     try:
         await running.start()
+        await running.init(within_s=READY_WITHIN_S)
         await running.until_ready(within_s=READY_WITHIN_S)
         yield running
     finally:

@@ -293,12 +293,25 @@ class TestTogether:
         peers = ("n1=127.0.0.1:1", "n2=127.0.0.1:2,n3=127.0.0.1:3")
         assert list(load(LEAST | {"peers": peers}, {}).peers) == ["n2", "n3"]
 
-    def test_an_even_number_of_nodes_is_warned_of(self) -> None:
-        """Two nodes survive no more failures than one."""
-        two = LEAST | {"peers": "n2=127.0.0.1:2"}
-        assert "use an odd number" in load(two | {"bootstrap": "on"}, {}).warnings[0]
-        # Another node may join a cluster that it does not know completely.
-        assert not any("odd" in warning for warning in load(two, {}).warnings)
+    def test_bootstrap_of_an_earlier_release_is_ignored(self, tmp_path: Path) -> None:
+        """From every source, with a warning."""
+        file = tmp_path / "n1.toml"
+        file.write_text("bootstrap = true\n")
+        for found in (
+            load(LEAST, {}, file=file),
+            load(LEAST, {"COTERIE_BOOTSTRAP": "on"}),
+            load(LEAST | {"bootstrap": "on"}, {}),
+        ):
+            assert [warning.split(";")[0] for warning in found.warnings] == ["bootstrap: ignored"]
+
+    def test_proxies_are_chosen_by_address(self) -> None:
+        config = load(LEAST | {"connect_to": "n2:7201=proxy:2, [::1]:7201=proxy:3"}, {})
+        assert {key: str(at) for key, at in config.connect_to.items()} == {
+            "n2:7201": "proxy:2",
+            "[::1]:7201": "proxy:3",
+        }
+        with pytest.raises(ConfigError, match='in "n2=proxy:2" an address that has no port'):
+            load(LEAST | {"connect_to": "n2=proxy:2"}, {})
 
     def test_jwts_need_an_issuer_and_its_keys(self) -> None:
         """One without the other has no effect, so it is refused."""

@@ -20,7 +20,7 @@ from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.node.settings import NodeSettings
 from coterie.replication.disk import Disk, DiskFailed, OsDisk
 from coterie.replication.engine import Engine, EngineSettings
-from coterie.replication.identity import Identity
+from coterie.replication.identity import Identity, IdentityMismatch
 from coterie.replication.snapshots import InlineDumper
 from coterie.replication.transport import BUFFER_BYTES_MAX
 from coterie.wire.commands import COMMAND_BYTES_MAX
@@ -109,11 +109,13 @@ async def test_a_node_whose_data_folder_was_set_back_is_not_let_in(tmp_path: Pat
             await three.stop("c")
         old = OsDisk(tmp_path / "before")
         await three.start("c", disk=old)
-        await until(lambda: three["a"].transport.stats["c"].last_refusal)
-        assert "started later than this" in str(three["a"].transport.stats["c"].last_refusal)
+        await until(lambda: three.fatal)
+        assert [(name, type(error)) for name, error in three.fatal] == [("c", IdentityMismatch)]
         assert "c" not in three["a"].transport.connected
         await three.session("b")
         await three.stop("c")
+        with pytest.raises(IdentityMismatch, match="the data folder is an old copy"):
+            await three.start("c")
         first.close()
         old.close()
 
@@ -133,25 +135,18 @@ async def test_of_two_copies_of_a_data_folder_one_is_refused(tmp_path: Path) -> 
             disk=second,
             dumper=InlineDumper,
             listen=("127.0.0.1", 0),
-            dial={peer: ("127.0.0.1", three.ports[peer]) for peer in "ab"},
             secrets=(SECRET,),
             on_fatal=lambda error: three.fatal.append(("c", error)),
             rng=random.Random("another"),
         )
         await other.start()
-
-        def refusals(driver: Driver) -> list[bool]:
-            stats = driver.transport.stats
-            return ["it knows a later start" in (stats[peer].last_error or "") for peer in "ab"]
-
-        await until(lambda: all(refusals(one)) or all(refusals(other)))
-        assert not (any(refusals(one)) and any(refusals(other)))
+        await until(lambda: three.fatal)
         await three.session("a")
         await other.stop()
         await three.stop("c")
         first.close()
         second.close()
-    assert three.fatal == []
+    assert {(name, type(error)) for name, error in three.fatal} == {("c", IdentityMismatch)}
 
 
 async def test_a_fatal_error_stops_all_rounds_and_messages() -> None:
@@ -323,6 +318,7 @@ async def test_many_wakes_are_one_round() -> None:
     """Requests and frames of one event loop iteration share a round."""
     three = Trio({"a": SimDisk(random.Random("a"))})
     driver = await three.start("a")
+    await three.init()
     await until(three.is_level)
     # In one event loop iteration, so the driver does not run in between.
     rounds = driver.node.counters.rounds
@@ -401,6 +397,7 @@ async def test_a_round_that_is_due_at_once_after_a_slow_sync_comes_once() -> Non
     """Two rounds would use the journal during a sync, which is fatal."""
     three = Trio({"a": SimDisk(random.Random("a"))})
     driver = await three.start("a")
+    await three.init()
     await until(three.is_level)
     node = driver.node
     begin_round, end_round = node.begin_round, node.end_round
@@ -436,6 +433,7 @@ async def test_a_request_made_in_the_middle_of_a_round_waits_for_its_slow_sync()
     """
     three = Trio({"a": SimDisk(random.Random("a"))})
     driver = await three.start("a")
+    await three.init()
     await until(three.is_level)
     node = driver.node
     begin_round = node.begin_round

@@ -8,33 +8,40 @@ from typing import Any
 import pytest
 from pysyncobj import syncobj
 
+from coterie.api import levels
+from coterie.api.access import SetToken
 from coterie.api.jobs import PutJob, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.sessions import KeepAlive, OpenSession
+from coterie.errors import Refused
 from coterie.machine.machine import Machine
 from coterie.machine.primitive import Primitive
 from coterie.node.restoring import (
     EPOCH_S,
     FolderUnusable,
-    SavedState,
+    RestoreOptions,
+    Upload,
+    back_up_newest,
+    first_state,
     raised_index,
-    read_newest,
+    read_backup,
     renew,
-    write_folders,
 )
-from coterie.replication.disk import OsDisk
-from coterie.replication.identity import Identity
-from coterie.replication.snapshots import SnapshotStore
-from coterie.wire.members import decode_members
+from coterie.replication.engine import FirstState
 from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.machine.drive import Drive
+from tests.simulation.operators import backup_of
 
 NOW_MS = (EPOCH_S + 10_000_000) * 1_000
 
 
-def saved(machine: Machine) -> SavedState:
-    return SavedState("orders", "n1", 3, NOW_MS, machine)
+def restore(backup: bytes, *, now_ms: int = NOW_MS, **options: Any) -> FirstState:
+    """Upload a backup in pieces, each of them twice, and return the first state of its cluster."""
+    upload = Upload("a")
+    for offset in sorted([*range(0, len(backup), 100)] * 2):
+        upload.append("a", offset, backup[offset : offset + 100])
+    return first_state(upload, RestoreOptions("a", **options), now_ms=now_ms, level=levels.LEVEL)
 
 
 def busy() -> tuple[Drive, str, str]:
@@ -61,10 +68,8 @@ def test_positions_follow_the_time() -> None:
 def test_sessions_are_closed() -> None:
     """Locks are free, jobs are ready, waits have ended; tokens continue above all earlier ones."""
     drive, ann, ben = busy()
-    state = saved(drive.machine)
-    renew(state, now_ms=NOW_MS)
-    assert state.term == 10_000_000
-    machine = Machine.load(list(drive.machine.dump()))
+    head, _, machine = restore(backup_of(drive.machine))
+    assert head.term == 10_000_000
     counts = machine.counts()
     assert (counts.sessions, counts.locks, counts.parked, counts.answers) == (0, 0, 0, 0)
     assert (counts.jobs, counts.jobs_reserved, counts.keys) == (1, 0, 1)
@@ -81,9 +86,9 @@ def test_sessions_are_closed() -> None:
 
 def restored(backup: list[list[Any]], seconds: int) -> Drive:
     """Return a cluster that was restored at this time, and has then restarted."""
-    state = saved(Machine.load(backup))
-    renew(state, now_ms=NOW_MS + seconds * 1_000)
-    return Drive(Machine.load(list(state.machine.dump())))
+    machine = Machine.load(backup)
+    renew(machine, now_ms=NOW_MS + seconds * 1_000)
+    return Drive(Machine.load(list(machine.dump())))
 
 
 @pytest.mark.parametrize("check_every_ms", [0, 1_000])
@@ -125,32 +130,46 @@ def test_every_primitive_skips_its_ids() -> None:
     }
 
 
-def test_folders_belong_to_one_new_cluster(tmp_path: Path) -> None:
-    """Each node knows the others, and refuses those of the old cluster."""
-    state = saved(busy()[0].machine)
-    renew(state, now_ms=NOW_MS)
-    folders = {name: tmp_path / name for name in ("n1", "n2", "n3")}
-    write_folders(state, folders, "orders", {})
-    found, members = {}, []
-    for name, folder in folders.items():
-        disk = OsDisk(folder)
-        found[name] = Identity.open(disk, cluster="orders", node=name, fresh_unique="other")
-        head = SnapshotStore(disk).latest
-        assert head is not None
-        members.append(decode_members(head.members))
-        disk.close()
-    assert members == [members[0]] * 3
-    identities = {name: identity.unique for name, identity in found.items()}
-    assert {name: member.identity for name, member in members[0].nodes.items()} == identities
-    assert len(set(identities.values())) == 3
-    with pytest.raises(FolderUnusable, match="not empty"):
-        write_folders(state, folders, "orders", {})
+def test_a_second_restore_with_a_slow_clock_needs_above() -> None:
+    backup, slow_ms = backup_of(busy()[0].machine), NOW_MS - 600_000
+    first = restore(backup).head.index
+    assert restore(backup, now_ms=slow_ms).head.index < first
+    second = restore(backup, now_ms=slow_ms, above=first + 5).decoded
+    assert min(second.tokens.last, second.jobs.store.last_id) > first + 5
+
+
+def test_the_operator_decides_which_access_tokens_work_again() -> None:
+    drive = Drive(Machine(level=levels.LEVEL))
+    for id in ("aa", "bb"):
+        drive.one(SetToken(id, "0" * 64, f"owner-{id}", ()))
+    backup = backup_of(drive.machine)
+    for keep in (None, ["cc"]):
+        with pytest.raises(Refused, match="aa of owner-aa\n  bb of owner-bb") as refused:
+            restore(backup, keep_tokens=keep)
+        assert refused.value.code == "tokens_undecided"
+    for keep, kept in ((["*"], ["aa", "bb"]), (["bb"], ["bb"]), ([], [])):
+        assert list(restore(backup, keep_tokens=keep).decoded.access.tokens.names) == kept
+
+
+def test_an_incomplete_or_foreign_upload_is_refused() -> None:
+    backup, upload = backup_of(Machine(level=levels.LEVEL)), Upload("a")
+    with pytest.raises(Refused, match="incomplete"):
+        restore(backup[:-1])
+    with pytest.raises(Refused, match="checksum"):
+        restore(backup[:-1] + bytes([backup[-1] ^ 1]))
+    with pytest.raises(Refused, match="offset: 7; expected 0"):
+        upload.append("a", 7, backup)
+    upload.append("a", 0, backup)
+    with pytest.raises(Refused, match='no upload "b"'):
+        upload.load("b", levels.LEVEL)
+    with pytest.raises(Refused, match="level"):
+        upload.load("a", 1)
 
 
 async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries after the snapshot are applied, the folder is not changed, and a node can start."""
     monkeypatch.setattr(syncobj, "monotonicTime", syncobj.monotonicTime)
-    old, new = tmp_path / "old", tmp_path / "new"
+    old, new, file = tmp_path / "old", tmp_path / "new", tmp_path / "backup"
     node = SoloNode(old)
     try:
         node.lead()
@@ -159,22 +178,24 @@ async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             node.advance(STEP_MS)
         digest = node.node.machine.digest
         with pytest.raises(FolderUnusable, match="a node uses this folder"):
-            read_newest([old])
+            back_up_newest([old], -1)
     finally:
         node.close()
     before = {path: path.read_bytes() for path in old.iterdir()}
-    state = read_newest([old])
+    with file.open("wb") as opened:
+        back_up_newest([old], opened.fileno())
     assert {path: path.read_bytes() for path in old.iterdir()} == before
-    assert (state.cluster, state.machine.digest) == ("solo", digest)
+    info, machine = read_backup(file)
+    assert (info.cluster, machine.digest) == ("solo", digest)
     with pytest.raises(FolderUnusable, match="not the data folder"):
-        read_newest([tmp_path])
-    renew(state, now_ms=NOW_MS)
-    write_folders(state, {"n1": new}, "solo", {})
-    for _ in range(2):
+        back_up_newest([tmp_path], -1)
+    for is_first in (True, False):
         node = SoloNode(new)
         try:
-            node.lead()
+            if is_first:
+                node.node.receive_backup("a", 0, file.read_bytes())
+            node.lead(RestoreOptions("a"))
             assert node.node.machine.counts().jobs == 30
-            assert node.node.machine.index > state.machine.index
+            assert node.node.machine.index > 2**32
         finally:
             node.close()

@@ -120,6 +120,7 @@ def test_a_node_of_the_earlier_version_stops_and_continues_after_its_upgrade(mak
 def test_a_node_of_the_earlier_version_stops_if_most_nodes_refuse_it(make: Make) -> None:
     """It was killed before it stored the entry that raised the level."""
     nodes = make(newest=1)
+    nodes.isolate("c")
     refused_by = nodes["c"]._admission.refused_by
     refused_by["a"] = PeerRefusal(Reason.LEVEL, "upgrade this node")
     nodes.run(3.0)

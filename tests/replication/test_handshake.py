@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,6 +20,8 @@ from coterie.replication.handshake import (
     Listener,
 )
 from coterie.replication.identity import Identity
+from coterie.wire.frames import Append, AppendResponse, Status, VoteResponse
+from coterie.wire.members import Member, Members
 from tests.replication.introductions import SECRET, admission, members_of
 from tests.simulation.disk import SimDisk
 
@@ -186,7 +190,7 @@ def test_the_dialler_refuses_a_wiped_listener_too() -> None:
     assert "coterie members replace n2" in str(refused)
     # The listener has already accepted the connection: only frames may follow.
     assert refused.final_bytes == b""
-    assert caller.lost["n2"].identity == "new"
+    assert caller.is_lost("n2", is_connected=False)
 
 
 def test_the_dialler_refuses_a_listener_in_a_start_from_before() -> None:
@@ -194,7 +198,7 @@ def test_the_dialler_refuses_a_listener_in_a_start_from_before() -> None:
     started. The dialler remembers them after a restart.
     """
     caller = admission()
-    assert caller.lead()
+    caller.lead(True)
     disk = SimDisk(random.Random(0))
 
     def start(on: SimDisk, word: str) -> Admission:
@@ -211,18 +215,20 @@ def test_the_dialler_refuses_a_listener_in_a_start_from_before() -> None:
         dialler = Dialler(known, "n2", NONCE_D)
         refused = refusal(lambda at=dialler, to=old: meet(at, Listener(to, NONCE_L)))
         assert refused.reason is Reason.START
-        assert "n2 has been started later" in str(refused)
+        assert "n2 has acknowledged more" in str(refused)
 
 
 def test_a_new_data_folder_learns_the_starts_from_the_leader() -> None:
     """Before, it cannot distinguish an old copy from the right folder, and must not confirm it to others."""
     new, old = admission("n3"), admission("n1", starts=9)
-    assert new.admit(old.hello()) is None
+    assert new.admit(old.hello("n1")) is None
     assert new.starts() == {}
-    right = {"disk-of-n1": "0000000002-right"}
-    assert not new.learn_starts(right, from_leader=False)
-    assert new.learn_starts(right, from_leader=True)
-    refused = new.admit(old.hello())
+    leader = admission("n2").hello("n3")
+    status = Status(1, "follower", 0, 1, 1, "", "", "", starts={"disk-of-n1": "0000000002-right"})
+    new.learn(leader, status, (0, 0, 1))
+    assert new.admit(old.hello("n3")) is None
+    new.learn(leader, msgspec.structs.replace(status, role="leader"), (0, 0, 1))
+    refused = new.admit(old.hello("n1"))
     assert refused is not None
     assert refused.reason is Reason.START
 
@@ -233,10 +239,50 @@ def test_a_replaced_node_can_connect_to_one_that_has_missed_it() -> None:
         admission("n1", members=THREE),
         admission("n2", identity="new", members=THREE),
     )
-    assert behind.admit(replaced.hello()) is None
-    assert behind.is_replaced("n2")
-    assert behind.admit(admission("n2", members=THREE).hello()) is None
-    assert not behind.is_replaced("n2")
+    hello, vote = replaced.hello("n1"), VoteResponse(term=1)
+    assert behind.admit(hello) is None
+    assert behind.admit_message(hello, Append(1, 1, 1, 1, 0, ()))
+    assert not behind.admit_message(hello, vote)
+    assert not behind.admit_message(hello, AppendResponse(1, 1, 2, reset=False, success=True))
+    assert behind.admit_message(admission("n2", members=THREE).hello("n1"), vote)
+    # A leader has the newest members.
+    behind.lead(True)
+    refused = behind.admit(hello)
+    assert refused is not None
+    assert refused.reason is Reason.IDENTITY
+
+
+def test_an_empty_node_joins_one_cluster() -> None:
+    """For good, and before it stores an entry: the logs of two clusters must never mix."""
+    empty, append = admission("n4"), Append(1, 1, 1, 1, 0, ())
+    first, second = (admission(members=members_of("n1", cluster_id=id)).hello("n4") for id in "ab")
+    assert not empty.admit_message(admission().hello("n4"), append)
+    assert empty.admit_message(first, append)
+    assert not empty.admit_message(second, append)
+    again = Admission(Identity.read(empty.identity._disk), empty.secrets)
+    assert again.admit(first) is None
+    assert again.admit(second) is not None
+
+
+def test_a_connection_of_two_empty_nodes_ends_when_one_joins_a_cluster() -> None:
+    one, listener = admission(), Listener(admission("n2"), NONCE_L)
+    dialler = Dialler(one, "n2", NONCE_D)
+    meet(dialler, listener)
+    assert dialler.session is not None
+    assert one.check(dialler.session.hello, dialler.session.own) is None
+    one.members = THREE
+    assert one.check(dialler.session.hello, dialler.session.own) is not None
+
+
+def test_only_an_authenticated_refusal_proves_a_removal() -> None:
+    for is_forged in (True, False):
+        removed = admission("n1", members=THREE)
+        member = admission("n2", members=members_of("n2", removed=("disk-of-n1",)))
+        dialler, listener = Dialler(removed, "n2", NONCE_D), Listener(member, NONCE_L)
+        proof = dialler.receive(listener.receive(dialler.hello()))
+        said = refusal(partial(listener.receive, proof)).final_bytes
+        refusal(partial(dialler.receive, said.replace(b"demo", b"fake") if is_forged else said))
+        assert removed.is_refused(Reason.REMOVED) != is_forged
 
 
 def test_a_node_that_is_not_a_member_yet_may_connect() -> None:
@@ -408,9 +454,19 @@ def test_a_refusal_without_a_known_reason_is_malformed(body: bytes) -> None:
 
 def test_the_longest_names_fit_the_limit() -> None:
     """Fields of the maximum length are within the limit for unauthenticated peers."""
-    longest = {"cluster": "c" * 128, "identity": "i" * 128}
-    dialler = Dialler(admission("p" * 128, **longest), "q" * 128, NONCE_D)  # type: ignore[arg-type]
-    meet(dialler, Listener(admission("q" * 128, **longest), NONCE_L))  # type: ignore[arg-type]
+    names, most = ("p" * 128, "q" * 128), (2**53,) * 3
+    members = Members("c" * 32, {name: Member("", name) for name in names})
+    sides = [
+        admission(name, cluster="c" * 128, identity=name, starts=120, members=members)
+        for name in names
+    ]
+    for side, other in (sides, sides[::-1]):
+        side.lead(True)
+        side.identity._stored.began = dict.fromkeys(side.identity.history, most)
+        for start in other.identity.history:
+            side.note(other.identity.unique, start, most)
+    dialler = Dialler(sides[0], names[1], NONCE_D)
+    meet(dialler, Listener(sides[1], NONCE_L))
     assert dialler.session is not None
 
 
@@ -434,8 +490,8 @@ def test_a_removed_node_is_refused_when_its_removal_is_committed() -> None:
     other = admission("n2")
     node = admission("n1", members=members_of("n1", "n3", removed=(other.identity.unique,)))
     node.removed = ()
-    assert node.admit(other.hello()) is None
+    assert node.admit(other.hello("n1")) is None
     node.removed = (other.identity.unique,)
-    refusal = node.admit(other.hello())
+    refusal = node.admit(other.hello("n1"))
     assert refusal is not None
     assert refusal.reason is Reason.REMOVED

@@ -10,7 +10,7 @@ import pytest
 
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
-from coterie.wire.frames import Append, AppendResponse, TermNotice, VoteRequest, VoteResponse
+from coterie.wire.frames import Append, AppendResponse, TermNotice, VoteResponse
 from coterie.wire.members import Member, Members, decode_members, encode_members
 from tests.replication.group import Group, Make, carries, numbered
 
@@ -97,13 +97,10 @@ def test_a_learner_does_not_count(make: Make) -> None:
     assert group.engine("d").elections_started == 0
 
 
-def test_an_empty_folder_never_votes(make: Make) -> None:
-    """A node that has not been added neither votes nor becomes a candidate."""
+def test_an_empty_folder_is_never_a_candidate(make: Make) -> None:
     group = make(4, founders=3)
     group.elect("a")
-    group.inject("a", "d", VoteRequest(term=99, last_index=99, last_term=9, handover=True))
     group.run(3.0)
-    assert not group.sent_by("d", VoteResponse)
     assert group.engine("d").elections_started == 0
 
 
@@ -280,17 +277,38 @@ def test_a_new_data_folder_is_not_elected_as_its_predecessor(make: Make) -> None
 
 
 def test_only_an_empty_node_founds_a_cluster(make: Make) -> None:
-    """`found` on all nodes at once gives the same cluster as `founders`."""
+    """The other nodes elect it, and get the members from it."""
     group = make(3, founders=0)
     group.run(2.0)
     assert group.leader is None
     founders = Members("id", {name: Member("", "") for name in "abc"})
-    for name in "abc":
-        group.engine(name).found(founders)
+    group.engine("a").found(founders)
     group.until(group.is_level)
     group.commit(b"x")
+    assert [group.engine(name).members for name in "bc"] == [founders] * 2
     with pytest.raises(EngineFault, match="empty data folder"):
         group.engine("a").found(founders)
+
+
+def test_a_demotion_that_is_not_committed_blocks_no_election(make: Make) -> None:
+    """If only the demoted voter had the entry, it would neither be elected nor vote for the others."""
+    group = make(4)
+    engine = group.elect("a")
+    group.cut("a", "b")
+    group.cut("a", "c")
+    engine.change_members(with_node(now(group), "d", is_voter=False), lambda _: None)
+    group.run(0.3)
+    group.crash("a")
+    group.until(lambda: group.leader is not None)
+
+
+def test_the_only_voter_commits_members_when_they_are_on_its_disk(make: Make) -> None:
+    group = make(2, founders=1)
+    engine, synced = group.elect("a"), []
+    added = with_node(now(group), "b", is_voter=False)
+    engine.change_members(added, lambda _: synced.append(engine.journal.synced_index))
+    group.until(lambda: synced)
+    assert synced == [engine.members_index]
 
 
 @pytest.mark.parametrize("seed", range(6))

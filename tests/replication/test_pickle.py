@@ -193,7 +193,7 @@ async def test_a_bomb_sent_to_the_peer_port_does_not_go_off(bomb: bytes, target:
 class NullReceiver:
     """A receiver that ignores everything."""
 
-    def on_frame(self, peer: str, data: bytes) -> None:
+    def on_frame(self, sender: object, data: bytes) -> None:
         pass
 
     def on_receiving(self, peer: str) -> None:
@@ -219,15 +219,16 @@ async def test_a_bomb_sent_by_an_authenticated_peer_does_not_go_off(
         identity = three[gone_bad].node.identity
         await three.stop(gone_bad)
         admission = Admission(identity, (SECRET,))
+        admission.members = three[victim].node.engine.members
         admission.levels = levels.LEAST, levels.LEVEL
         transport = Transport(
             admission=admission,
             listen=("127.0.0.1", 0),
-            peers={victim: ("127.0.0.1", three.ports[victim])},
             receiver=NullReceiver(),
             clock=time.monotonic,
             rng=random.Random(0),
         )
+        transport.follow({victim: (f"127.0.0.1:{three.ports[victim]}",)})
         await transport.start()
         try:
             await until(lambda: victim in transport.connected)

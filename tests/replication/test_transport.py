@@ -24,6 +24,7 @@ import pytest
 import trustme
 
 from coterie.replication import transport as transport_module
+from coterie.replication.admission import PeerHello
 from coterie.replication.handshake import Dialler, Listener, PeerSession
 from coterie.replication.transport import (
     LOGGED_ERRORS_MAX,
@@ -56,9 +57,9 @@ class Recorder:
         self.frames: list[tuple[str, bytes]] = []
         self.events: list[str] = []
 
-    def on_frame(self, peer: str, data: bytes) -> None:
+    def on_frame(self, sender: PeerHello, data: bytes) -> None:
         assert type(data) is bytes
-        self.frames.append((peer, data))
+        self.frames.append((sender.node, data))
 
     def on_receiving(self, peer: str) -> None:
         pass
@@ -91,10 +92,10 @@ class Node:
         self.transport = Transport(
             admission=self.admission,
             listen=listen,
-            peers=peers,
             receiver=self.received,
             **{**values, **changes},  # type: ignore[arg-type]
         )
+        self.transport.follow({peer: (f"{host}:{port}",) for peer, (host, port) in peers.items()})
 
     @property
     def frames(self) -> list[tuple[str, bytes]]:
@@ -141,9 +142,11 @@ def pair(**changes: object) -> tuple[Node, Node]:
 
 
 async def connected(*nodes: Node) -> None:
-    """Wait until every node is connected to all its peers."""
+    """Wait until every node has opened its connections to all its peers."""
     await until(
-        lambda: all(node.transport.connected == node.transport.stats.keys() for node in nodes)
+        lambda: all(
+            node.transport._outbound.keys() == node.transport.stats.keys() for node in nodes
+        )
     )
 
 
@@ -449,8 +452,8 @@ async def test_a_peer_that_dies_is_missed_and_found_again() -> None:
             assert again.frames == [("n1", b"welcome back")]
 
 
-async def test_a_cut_in_one_direction_is_a_cut_in_one_direction() -> None:
-    """n1 cannot reach n2, but n2 can reach n1; afterwards both can."""
+async def test_one_connection_is_enough() -> None:
+    """n1 cannot reach n2, but n2 can reach n1: n1 sends on that connection meanwhile."""
     one, two = bound(), bound()
     async with Relay(address(two)) as relay:
         first = Node("n1", one, {"n2": relay.address}, pace=HASTY)
@@ -458,15 +461,38 @@ async def test_a_cut_in_one_direction_is_a_cut_in_one_direction() -> None:
         async with running(first, second):
             await connected(first, second)
             relay.cut()
-            await until(lambda: not first.transport.connected)
+            await until(lambda: "-n2" in first.events)
+            assert first.events[-2:] == ["-n2", "+n2"]
             assert second.transport.send("n1", b"still here")
-            await until(lambda: first.frames)
-            assert first.frames == [("n2", b"still here")]
-            assert second.events == ["+n1"]
+            assert first.transport.send("n2", b"me too")
+            await until(lambda: first.frames and second.frames)
+            assert (first.frames, second.frames) == ([("n2", b"still here")], [("n1", b"me too")])
+            assert "-n1" not in second.events
             relay.heal()
             await connected(first, second)
             assert first.transport.send("n2", b"back")
-            await until(lambda: second.frames)
+            await until(lambda: b"back" in relay.forth)
+
+
+async def test_an_earlier_release_gets_no_frames_on_its_own_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It would close the connection."""
+    monkeypatch.setattr("coterie.replication.admission.REVISION", 0)
+    node = lonely()
+    async with running(node), Caller(node) as caller:
+        await caller.enter()
+        assert not node.transport.send("n2", b"hello")
+
+
+async def test_the_next_address_is_tried_and_proxies_are_used() -> None:
+    one, two = bound(), bound()
+    async with Relay(address(two)) as relay:
+        first = Node("n1", one, {}, connect_to={"n2.invalid:1": f"127.0.0.1:{relay.address[1]}"})
+        first.transport.follow({"n2": ("127.0.0.1:1", "n2.invalid:1")})
+        async with running(first, Node("n2", two, {})):
+            await connected(first)
+            assert relay.forth
 
 
 @pytest.mark.parametrize("swallow", ["swallows_forth", "swallows_back"])
@@ -780,7 +806,8 @@ async def test_a_flipped_byte_closes_the_connection() -> None:
             await connected(first, second)
             relay.change = lambda data: data.replace(b"true", b"trve")
             first.transport.send("n2", b"this is true")
-            await until(lambda: first.events == ["+n2", "-n2", "+n2"])
+            await until(lambda: "-n2" in first.events)
+            await connected(first)
             first.transport.send("n2", b"this is news")
             await until(lambda: second.frames)
             assert second.frames == [("n1", b"this is news")]
@@ -816,13 +843,12 @@ async def test_a_frame_without_the_key_closes_the_connection() -> None:
         assert node.frames == []
 
 
-async def test_a_frame_on_the_stream_that_we_dialled_closes_it() -> None:
-    """The peer sends on its own connection; this one only carries its pings."""
+async def test_frames_also_arrive_on_the_connection_that_this_node_has_opened() -> None:
     async with sent_to_by_hand() as (node, session, connection):
         connection.sendall(seal(session.send_key, 0, b""))
-        connection.sendall(seal(session.send_key, 1, b"by the wrong door"))
-        await until(lambda: node.events == ["+n2", "-n2"])
-        assert node.frames == []
+        connection.sendall(seal(session.send_key, 1, b"a response"))
+        await until(lambda: node.frames)
+        assert node.frames == [("n2", b"a response")]
 
 
 async def test_a_frame_in_many_small_pieces_arrives() -> None:

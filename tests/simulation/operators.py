@@ -12,6 +12,7 @@ from collections.abc import Generator, Sequence
 from typing import Any, Final
 
 from coterie.errors import CoterieError
+from coterie.machine.machine import Machine
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.node.restoring import RestoreOptions
@@ -41,11 +42,11 @@ def found(world: World) -> Nemesis:
     while not world.cluster_id:
         for host in rng.sample(founders, rng.choice((1, 1, 2, len(founders)))):
             host.may_found = True
-            _post_init(host, [])
+            post_init(host, [])
         yield rng.randrange(1 * MS, 500 * MS)
 
 
-def _post_init(host: Host, replies: list[Reply], backup: bytes = b"", above: int = 0) -> None:
+def post_init(host: Host, replies: list[Reply], backup: bytes = b"", above: int = 0) -> None:
     def init(node: Node) -> None:
         try:
             if backup:
@@ -71,7 +72,7 @@ def _init_beside(
     boots = [host.boot for host in hosts]
     contacts = _in_contact(world, hosts)
     world.say(hosts[0].name, "is asked to init")
-    _post_init(hosts[0], replies, backup, above)
+    post_init(hosts[0], replies, backup, above)
     while not replies and boots == [host.boot for host in hosts] and hosts[0].is_up:
         contacts &= _in_contact(world, hosts)
         yield _LOOK_US
@@ -108,28 +109,19 @@ def init_again(world: World, rng: random.Random) -> Nemesis:
     if host.replica is not None and host.replica.voters:
         replies: list[Reply] = []
         boot = host.boot
-        _post_init(host, replies)
+        post_init(host, replies)
         yield 5 * SECOND
         if boot == host.boot and replies and isinstance(replies[0], RequestAnswered):
             world.complain("one cluster", f"{host.name} has data, and accepted init")
 
 
-def restore_twice(world: World, rng: random.Random) -> Nemesis:
-    """Restore a backup on spare nodes, and again with clocks that are ten minutes behind."""
-    leader, members = world.serving(), world.committed_members()
-    if leader is None or members is None or world.disks_at_risk:
-        return
-    hosts = [host for host in world.hosts.values() if host.name not in members.nodes]
-    if not hosts or any(host.is_refused for host in hosts):
-        return
-    world.disks_at_risk += 1
-    machine = world.timeline.machine
-    highest, above = max(machine.index, machine.tokens.last), 0
+def backup_of(machine: Machine) -> bytes:
+    """Return a backup of a state."""
     info = BackupInfo(
         cluster="simulation",
-        node=leader.name,
+        node="n1",
         index=machine.index,
-        term=max(world.raft.leaders),
+        term=1,
         last_token=machine.tokens.last,
         level=machine.level,
         wall_ms=machine.core.wall_ms,
@@ -138,7 +130,21 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
     with tempfile.TemporaryFile() as file:
         write_backup(file.fileno(), info, lambda: snapshot.encode(machine.dump()))
         file.seek(0)
-        backup = file.read()
+        return file.read()
+
+
+def restore_twice(world: World, rng: random.Random) -> Nemesis:
+    """Restore a backup on spare nodes, and again with clocks that are ten minutes behind."""
+    members = world.committed_members()
+    if members is None or world.disks_at_risk:
+        return
+    hosts = [host for host in world.hosts.values() if host.name not in members.nodes]
+    if not hosts or any(host.is_refused for host in hosts):
+        return
+    world.disks_at_risk += 1
+    machine = world.timeline.machine
+    highest, above = max(machine.index, machine.tokens.last), 0
+    backup = backup_of(machine)
     for behind_ms in (0, 600_000):
         for host in hosts:
             host.wall_ahead_ms = -behind_ms

@@ -45,8 +45,9 @@ Examples:
   coterie init --endpoints 10.0.0.1:7101 --from-backup orders.backup
   coterie init --from-backup orders.backup --above 33000000000000 --keep-tokens none
 
-A restore loses everything that was written after the backup, and closes all sessions. Fencing tokens and
-ids continue above all earlier ones if the clocks are right; --above does not depend on them.
+Restore only when the old nodes have been stopped for the longest TTL of a session: until then, clients
+rely on their locks. A restore loses everything that was written after the backup, and closes all sessions.
+Fencing tokens and ids continue above all earlier ones if the clocks are right; --above does not depend on them.
 
 Exit codes: see coterie --help
 """

@@ -148,6 +148,42 @@ class TransferTimedOut(KnownRefusal):
     code = "transfer_timed_out"
 
 
+class AlreadyInitialized(KnownRefusal):
+    """A cluster exists."""
+
+    code = "already_initialized"
+
+
+class InitRunning(KnownRefusal):
+    """Another request is founding the cluster."""
+
+    code = "init_running"
+
+
+class PeersMissing(KnownRefusal):
+    """Not all peers respond."""
+
+    code = "peers_missing"
+
+
+class PeersDiffer(KnownRefusal):
+    """The nodes name different peers."""
+
+    code = "peers_differ"
+
+
+class BackupInvalid(KnownRefusal):
+    """The backup cannot be used."""
+
+    code = "backup_invalid"
+
+
+class TokensUndecided(KnownRefusal):
+    """The backup contains access tokens."""
+
+    code = "tokens_undecided"
+
+
 class MemberExists(KnownRefusal):
     """Another node has this name."""
 
@@ -687,6 +723,12 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         NoCandidate,
         TransferRunning,
         TransferTimedOut,
+        AlreadyInitialized,
+        InitRunning,
+        PeersMissing,
+        PeersDiffer,
+        BackupInvalid,
+        TokensUndecided,
         MemberExists,
         LastVoter,
         MembersChanging,

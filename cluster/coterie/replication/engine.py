@@ -445,6 +445,17 @@ class Engine(Elections):
             self._SyncObj__connectedNodes.add(peer)
         self._left_out.clear()
 
+    def _SyncObj__onBecomeLeader(self) -> None:
+        super()._SyncObj__onBecomeLeader()
+        self._sync_if_alone()
+
+    def _sync_if_alone(self) -> None:
+        """Sync an entry that was appended before the library counts copies: the only voter commits it
+        in the same round (G2).
+        """
+        if not self._voters:
+            self.journal.sync()
+
     def _step_down(self) -> None:
         super()._step_down()
         for pipeline in self._pipelines.values():
@@ -510,9 +521,7 @@ class Engine(Elections):
         self._SyncObj__commandsWaitingCommit[index].append((self.term, on_outcome))
         self._note_members(index, command)
         self._follow_members()
-        if not self._voters:
-            # The tick of this round commits the entry, which must be on disk by then (G2).
-            self.journal.sync()
+        self._sync_if_alone()
         self._SyncObj__sendAppendEntries()
         self.tick_wanted = True
 

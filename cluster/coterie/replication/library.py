@@ -34,6 +34,7 @@ PRIVATE_METHODS = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__doApplyCommand",
     "_SyncObj__deleteEntriesFrom",
+    "_SyncObj__onBecomeLeader",
     "_SyncObj__generateRaftTimeout",
     "_onTick",
     "_checkCommandsToApply",

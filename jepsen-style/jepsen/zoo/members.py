@@ -1,20 +1,19 @@
-"""Planted bugs in changes of the members, and in the checks that refuse nodes without their data."""
+"""Planted bugs in founding, dialling and changes of the members, and in the checks that refuse nodes without their data."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from coterie.node.founding import Founding
 from coterie.node.membership import MembersAdmin
-from coterie.replication import engine as engine_module
+from coterie.replication import copies
 from coterie.replication.admission import Admission
 from coterie.replication.base import EngineBase
 from coterie.replication.catchup import CatchUp
-from coterie.replication.elections import Elections
+from coterie.replication.dialling import Senders
 from coterie.replication.engine import Engine
 from coterie.replication.membership import MembersLog
-from coterie.wire.frames import PreVoteRequest, VoteRequest
 from jepsen.zoo.species import Plant, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]
@@ -62,28 +61,43 @@ def _not_in_snapshots() -> Off:
     return edited(CatchUp, "head_at", ("encode_members(members)", 'b""'))
 
 
-@contextmanager
-def _wiped_accepted() -> Iterator[None]:
+def _wiped_accepted() -> Off:
     """A voter comes back with an empty disk, is accepted, and votes."""
-    with together(
-        edited(Admission, "admit", ('member.identity not in ("", peer.identity)', "False")),
-        replaced(Admission, is_replaced=lambda _self, _peer: False),
+    return together(
+        replaced(Admission, _is_other_folder=lambda _self, _peer: False),
         # Otherwise, the simulator waits forever for the replacement, and wipes no other disk.
         replaced(MembersAdmin, _is_replaced=lambda *_: False),
-        edited(Elections, "_on_vote_request", ("self.members is None", "False")),
-        edited(Elections, "_on_prevote_request", ("self.members is None", "False")),
-    ):
-        handlers = {
-            VoteRequest: Elections._on_vote_request,
-            PreVoteRequest: Elections._on_prevote_request,
-        }
-        with replaced(engine_module, _HANDLERS={**engine_module._HANDLERS, **handlers}):
-            yield
+    )
 
 
 def _old_copy_accepted() -> Off:
-    """An old copy of a data folder is accepted."""
-    return edited(Admission, "admit", ("latest and latest not in peer.history", "False"))
+    """A copy of the data folder of a running node is accepted: only its starts are compared."""
+    return edited(copies, "is_old_copy", ("at < position", "False"))
+
+
+def _contact_ignored() -> Off:
+    """`init` succeeds although a member of a cluster is in contact."""
+    return replaced(Founding, _member_in_contact=lambda _self, _now: None)
+
+
+def _both_found() -> Off:
+    """Two nodes that run `init` at the same time agree with each other."""
+    return edited(Founding, "on_request", ("self._attempt is not None", "False"))
+
+
+def _own_connections_only() -> Off:
+    """A node sends only on connections that it has opened."""
+    return edited(Senders, "choose", ("inbound if outbound is None else outbound", "outbound"))
+
+
+def _uncommitted_confirmed() -> Off:
+    """A repeated request is confirmed by members that are not committed."""
+    return edited(
+        MembersAdmin,
+        "_carry_out",
+        ("engine.members_index > engine.commit_index", "False"),
+        ("engine.read_index(", "(lambda confirm: confirm(0))("),
+    )
 
 
 PLANTS: Final = (
@@ -128,5 +142,33 @@ PLANTS: Final = (
         "G14",
         _old_copy_accepted,
         _searched("an old copy is refused", set_back=20),
+    ),
+    Plant(
+        "init-contact",
+        "init founds a cluster beside a member of another one",
+        "node",
+        _contact_ignored,
+        _searched("one cluster", wipe=20),
+    ),
+    Plant(
+        "init-twice",
+        "two inits at the same time both succeed",
+        "node",
+        _both_found,
+        _searched("one cluster"),
+    ),
+    Plant(
+        "dial-only",
+        "a node responds only to peers that it can dial",
+        "G11",
+        _own_connections_only,
+        _searched("a majority elects a leader", move=10, edit_peers=10),
+    ),
+    Plant(
+        "members-early",
+        "a change of members is confirmed before its commit",
+        "node",
+        _uncommitted_confirmed,
+        _searched("only committed changes are confirmed", move=10),
     ),
 )

@@ -16,7 +16,7 @@ from tests.integration.docs.shell import Shell
 from tests.integration.releases import install_last
 
 PAGE = "rehearsal.md"
-PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 6)]
+PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)]
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
