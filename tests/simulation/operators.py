@@ -95,14 +95,6 @@ def _in_contact(world: World, hosts: Sequence[Host]) -> set[tuple[str, int, str]
     }
 
 
-def _empty_again(world: World, hosts: Sequence[Host]) -> None:
-    for host in hosts:
-        host.stop()
-        host.wipe()
-        host.named_peers = _right_peers(world, host)
-        host.start()
-
-
 def init_again(world: World, rng: random.Random) -> Nemesis:
     """Run `init` at a member, which must refuse it."""
     host = victim(world, rng)
@@ -159,7 +151,9 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
             above = max([above, *tokens])
         highest = max(highest, above)
         world.count("restores")
-    _empty_again(world, hosts)
+    for host in hosts:
+        # An earlier request may have added it meanwhile.
+        world.spawn(_replace(world, rng, host), lane=40)
     world.disks_at_risk -= 1
 
 
@@ -220,7 +214,9 @@ def reshape(world: World, rng: random.Random) -> Nemesis:
     spare = [
         name
         for name in world.names
-        if name not in members.nodes and world.hosts[name].identity not in members.removed
+        if name not in members.nodes
+        and world.hosts[name].identity not in members.removed
+        and not world.hosts[name].is_apart
     ]
     learners = [name for name in members.nodes if name not in voters]
     if learners and rng.random() < 0.5:
@@ -268,6 +264,8 @@ def wipe(world: World, rng: random.Random) -> Nemesis:
     world.disks_at_risk += 1
     host.stop()
     yield down_us(rng)
+    if world.is_calm:
+        return
     world.count("wiped")
     if rng.random() < 0.4 and (yield from _init_beside(world, [host])):
         yield rng.randrange(2 * SECOND)
@@ -284,11 +282,13 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
     host.copy = world.copies[host.identity] = OldCopy(host)
     world.say(host.name, "has its disk copied")
     yield rng.randrange(SECOND, 3 * SECOND)
-    host.stop()
+    host.kill(power=False)
     yield down_us(rng)
-    host.stop()
     world.copies.clear()
-    if host.copy is not None:
+    if world.is_calm:
+        host.copy = None
+    elif host.copy is not None:
+        host.stop()
         host.set_back()
         host.start()
         yield rng.randrange(SECOND, 2 * SECOND)
@@ -338,7 +338,7 @@ def move(world: World, rng: random.Random) -> Nemesis:
     host.address = address
     world.count("moved")
     world.say(host.name, f"moves to {address}")
-    yield down_us(rng)
+    yield 0 if world.is_calm else down_us(rng)
     host.start()
     while True:
         yield rng.randrange(100 * MS, 2 * SECOND)

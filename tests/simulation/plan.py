@@ -59,7 +59,7 @@ MEMBER_FAULTS: Mapping[str, int] = {
     "move": 4,
     "edit_peers": 3,
     "init_again": 2,
-    "restore_twice": 1,
+    "restore_twice": 3,
 }
 
 

@@ -366,6 +366,24 @@ def test_a_node_that_was_down_learns_what_the_others_have_acknowledged() -> None
     site.until(lambda: not site["n2"].is_up)
 
 
+@pytest.mark.parametrize("reachable", ["n2", "n3"])
+def test_a_majority_with_a_copy_does_not_overrule_a_longer_log(reachable: str) -> None:
+    """n1 was killed before it stored what n2 had acknowledged, but its log proves what is committed."""
+    site = founded()
+    site.lead("n1")
+    site.stop("n3")
+    site["n2"].copy = OldCopy(site["n2"])
+    site.put("n1", 6)
+    site.stop("n1", "n2")
+    site["n2"].set_back()
+    site.cut(("n1",), tuple({"n2", "n3"} - {reachable}))
+    site.start("n1", "n2", "n3")
+    site.run(0.1)
+    site["n1"].pause(3 * SECOND)
+    site.run(2.5)
+    assert not any(site.node(name).engine.is_leader for name in ("n2", "n3"))
+
+
 def test_a_copy_is_not_detected_if_no_witness_is_reachable() -> None:
     """This case cannot be survived, and the manual names it: acknowledged writes are lost."""
     site = founded()

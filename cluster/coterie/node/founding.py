@@ -25,6 +25,7 @@ from coterie.node.settings import NodeSettings
 from coterie.replication.admission import Admission
 from coterie.replication.background import Background
 from coterie.replication.engine import Engine, FirstState
+from coterie.replication.snapshots import SnapshotRefused
 from coterie.wire.frames import FoundingRequest, FoundingResponse, PeerMessage
 from coterie.wire.members import Member, Members
 
@@ -230,8 +231,12 @@ class Founding:
         cluster_id = hashlib.sha256(
             f"{nodes[settings.node].identity} {self._admission.identity.start}".encode()
         ).hexdigest()[:32]
+        try:
+            self._engine.found(Members(cluster_id, dict(sorted(nodes.items()))), attempt.state)
+        except SnapshotRefused as error:
+            self._fail(_refusal("backup_invalid", f"{error}; give {settings.node} a larger disk"))
+            return
         self._attempt = None
-        self._engine.found(Members(cluster_id, dict(sorted(nodes.items()))), attempt.state)
         fields = {"cluster_id": cluster_id, "nodes": self._names, "index": self._engine.last_index}
         logger.info("cluster founded", extra=fields)
         if attempt.state is None:

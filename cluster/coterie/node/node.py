@@ -223,6 +223,7 @@ class Node:
             settings=settings.engine,
         )
         identity.begin(copies.position_at(self.engine, self.engine.last_index))
+        admission.committed = copies.last_committed(self.engine)
         self._leadership = self.engine.leadership
         self._members_admin = MembersAdmin(
             self.engine,
@@ -469,6 +470,7 @@ class Node:
         the lock. Such a request ends with ShuttingDown when it has left its queue.
         """
         self.draining = True
+        self._store_at = self._status_at = self._clock()
         for seq, waiting in self._pending.items():
             if waiting.is_parked:
                 self._withdraw(seq, waiting)
@@ -660,6 +662,7 @@ class Node:
             called.
         """
         self.identity.check_not_a_copy()
+        self.engine.committed = self._admission.committed
         now = self._clock()
         # A leader may keep its role over a longer stop if the other nodes were stopped as well.
         stood_still = now - self._round_at - self.settings.engine.check_quorum
@@ -1370,13 +1373,19 @@ class Node:
         if self._cluster_clock.leads:
             self._note_commit(now, self.engine.applied_index)
             self._consider_disks(interval_s)
-        committed = copies.position_at(self.engine, self.engine.commit_index)
-        self._admission.note(self.identity.unique, self.identity.start, committed)
-        if now >= self._store_at:
-            self._store_at = now + _STORE_EVERY_S
-            self._admission.store()
+        self._note_own_position(now)
         for peer in self._peers.connected:
             self._send_status(peer)
+
+    def _note_own_position(self, now: float) -> None:
+        """Update what the peers learn about this data folder. All of it is on disk."""
+        admission, engine = self._admission, self.engine
+        admission.committed = max(admission.committed, copies.last_committed(engine))
+        position = copies.position_at(engine, engine.commit_index)
+        admission.note(self.identity.unique, self.identity.start, position)
+        if now >= self._store_at:
+            self._store_at = now + _STORE_EVERY_S
+            admission.store()
 
     def _measure_capacity(self, now: float) -> None:
         engine, state_bytes = self.engine, self.machine.bytes_max

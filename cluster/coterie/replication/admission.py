@@ -75,7 +75,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
         start: id of this start. history: those of the latest starts of the data folder.
         least, most: feature levels that the node can read.
         began: see `Identity.began`. acknowledged: what it has seen of the other side.
-        revision: see `REVISION`.
+        committed: see `Admission`. revision: see `REVISION`.
     """
 
     cluster: _Text
@@ -88,6 +88,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
     most: _Number = 1
     began: dict[_Text, Position] = {}
     acknowledged: Acknowledged = {}
+    committed: tuple[_Number, _Number] = (0, 0)
     revision: _Number = 0
 
 
@@ -108,6 +109,7 @@ class Admission:
         peers: the latest accepted hello of each node.
         refused_by: why peers refuse this node, by their names.
         contact: while this node belongs to no cluster, the latest member of one that it has met.
+        committed: term and index of the last entry that this node or a peer knows to be committed.
         on_change: called when the open connections must be checked again.
     Raises:
         ValueError: a secret is empty, or a name is empty or too long.
@@ -131,6 +133,7 @@ class Admission:
         self.peers: dict[str, PeerHello] = {}
         self.refused_by: dict[str, PeerRefusal] = {}
         self.contact: PeerHello | None = None
+        self.committed = 0, 0
         self.on_change: Callable[[], None] = lambda: None
         self.identity = identity
         self._leads = False
@@ -164,6 +167,7 @@ class Admission:
             most=most,
             began=copies.latest(identity.began),
             acknowledged={theirs: self._seen_of(theirs)} if theirs else {},
+            committed=self.committed,
             revision=REVISION,
         )
 
@@ -180,6 +184,8 @@ class Admission:
             if self.identity.knows_starts:
                 self.identity.learn_start(peer.identity, peer.start)
             self.peers[peer.node] = peer
+            if peer.cluster_id == self.cluster_id:
+                self.committed = max(self.committed, peer.committed)
         elif refusal.reason in (Reason.IDENTITY, Reason.START):
             self._lost[peer.node] = self._identity_of(peer.node)
         return refusal

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from coterie.replication.base import EngineBase
+from coterie.replication.base import REGULAR, EngineBase
 from coterie.wire.frames import Append, AppendResponse, Position, RaftMessage
 
 HISTORY_MAX: Final = 100
@@ -28,6 +28,21 @@ NOTHING: Final = (0, 0, 0)
 def position_at(engine: EngineBase, index: int) -> Position:
     """Return the position of this node with an entry of its log."""
     return engine.term, engine.term_at(index) or 0, index
+
+
+def last_committed(engine: EngineBase) -> tuple[int, int]:
+    """Return term and index of the last entry that this node knows to be committed, also after a restart.
+
+    The commit index is not stored. But a leader appends commands only within its window, so they prove
+    that the entries before it are committed.
+    """
+    index = engine.last_index
+    while (
+        index > engine.commit_index and (entry := engine.entry(index)) and entry[1][:1] != REGULAR
+    ):
+        index -= 1
+    index = max(index - engine.settings.window, engine.commit_index)
+    return engine.term_at(index) or 0, index
 
 
 def stored_by_sender(message: RaftMessage, engine: EngineBase) -> Position:

@@ -35,6 +35,9 @@ class Elections(CatchUp):
         self.elections_started = 0
         # Set to False if the state of this node must not be used.
         self.may_lead = True
+        # Term and index of an entry that is known to be committed. Raft would never elect a node without
+        # it, but a majority with an old copy of a data folder would.
+        self.committed = 0, 0
         self._votes: set[str] = set()
         self._forced_term: int | None = None
         self._campaign_is_handover = False
@@ -111,7 +114,8 @@ class Elections(CatchUp):
         self._held_deadline = None
         if self._SyncObj__raftState == LEADER:
             return
-        if not (self.may_lead and self.is_voter):
+        has_committed = (self.journal[-1][2], self.last_index) >= self.committed
+        if not (self.may_lead and self.is_voter and has_committed):
             # Also a node that was removed, or that no cluster has added yet.
             self._forced_term = None
             self._prevote.reset()
@@ -174,7 +178,8 @@ class Elections(CatchUp):
         return self._now() - self._leader_heard_at < 0.9 * self.settings.election_min
 
     def _log_is_current(self, last_term: int, last_index: int) -> bool:
-        return log_is_current((last_term, last_index), (self.journal[-1][2], self.last_index))
+        ours = max((self.journal[-1][2], self.last_index), self.committed)
+        return log_is_current((last_term, last_index), ours)
 
     def _on_prevote_request(self, peer: Peer, request: PreVoteRequest) -> None:
         if request.next_term <= self.term:
@@ -194,6 +199,8 @@ class Elections(CatchUp):
         # arrived here yet (thesis, 4.2.3). The candidate checks which data folder has voted.
         if request.term < self.term:
             self._post(peer.id, TermNotice(term=self.term))
+            return
+        if (request.last_term, request.last_index) < self.committed:
             return
         is_wanted = request.handover and peer.id in self._voters
         if request.term > self.term and self._leader_is_alive() and not is_wanted:

@@ -480,6 +480,8 @@ class Engine(Elections):
 
         Args:
             state: of a restored cluster.
+        Raises:
+            SnapshotRefused: the state does not fit on the disk; this node is still empty.
         """
         if self.members is not None or self.last_index > 1:
             raise EngineFault("only a node with an empty data folder can found a cluster")
