@@ -3,8 +3,8 @@
 A nemesis decides which faults occur, and checkers verify the results.
 
 Every connection from one node to another has its own link, because each node opens its own
-connection to each peer. The address of the link is used for connecting, and does not affect the
-peer's identity. Every *slot* of clients has its own link to every node.
+connection to each peer. Without it, a node sends on the peer's connection, so each direction has two
+streams (`streams`). The address of a link does not affect the peer's identity. Every *slot* of clients has its own link to every node.
 
 The folder of a testbed contains `nodes/` (settings and data), `disks/` (files of the disk shim),
 `logs/` (the output of each node), and `clocks/` (the time of each node).
@@ -68,6 +68,7 @@ _LATE_NS: Final = 3_000_000_000
 """Delayed data may still arrive for this time after the end of a fault."""
 
 _WORDS_KEPT: Final = 400
+_BOTH: Final[tuple[Stream, ...]] = ("upstream", "downstream")
 
 
 class NoLeaderError(Exception):
@@ -218,9 +219,9 @@ class Testbed(LocalCluster):
         self.paused: set[str] = set()
         self.held: set[str] = set()
         self._stopping: set[str] = set()
-        # Since when a node is stopped or suspended, or a link is closed (`time.monotonic_ns`).
+        # Since when a node is stopped or suspended, or a stream is closed (`time.monotonic_ns`).
         self._gone_ns: dict[str, int] = {}
-        self._shut_ns: dict[str, int] = {}
+        self._shut_ns: dict[tuple[str, Stream], int] = {}
         self._poisoned: set[str] = set()
         self._late_until_ns = 0
         self._aborted: set[str] = set()
@@ -428,18 +429,18 @@ class Testbed(LocalCluster):
     async def cut(self, *links: Link) -> None:
         """Close the connections of links, and refuse new ones."""
         await self._do(links, Link.cut)
-        self._close(links)
+        self._close(links, _BOTH)
 
     async def silence(self, *links: Link, stream: Stream | None = None) -> None:
         """Drop the data of one or both streams while connections stay open."""
+        streams = _BOTH if stream is None else (stream,)
 
         def swallow(link: Link) -> None:
-            for one in ("upstream", "downstream") if stream is None else (stream,):
+            for one in streams:
                 link.silence(one)
 
         await self._do(links, swallow)
-        if stream is None:
-            self._close(links)
+        self._close(links, streams)
 
     async def poison(self, kind: str, *links: Link, stream: Stream, **attributes: int) -> None:
         """Add a toxic of any type."""
@@ -449,8 +450,7 @@ class Testbed(LocalCluster):
     async def mend(self, *links: Link) -> None:
         """End all faults of these links."""
         names = {link.name for link in links}
-        for name in names:
-            self._shut_ns.pop(name, None)
+        self._shut_ns = {key: at for key, at in self._shut_ns.items() if key[0] not in names}
         await self._apart(links, Link.heal)
         self._touched -= names
         if self._poisoned & names:
@@ -476,6 +476,13 @@ class Testbed(LocalCluster):
             for way in ((one, other), (other, one))
         ]
 
+    def streams(self, source: str, target: str) -> list[tuple[Link, Stream]]:
+        """Return the streams on which one node can send to another one."""
+        return [
+            (self.peers[source, target], "upstream"),
+            (self.peers[target, source], "downstream"),
+        ]
+
     # State.
 
     def link_of(self, slot: int, node: str) -> Link:
@@ -492,12 +499,14 @@ class Testbed(LocalCluster):
         """
         return _since_ms(self._gone_ns.get(name))
 
-    def shut_ms(self, source: str, target: str) -> int:
-        """Return for how long a node has certainly received nothing from another one; 0 if it may
-        have.
-        """
-        link = self.peers.get((source, target))
-        return 0 if link is None else _since_ms(self._shut_ns.get(link.name))
+    def shut_ms(self, one: str, other: str) -> int:
+        """Return for how long at least one direction between two nodes has certainly been blocked; else 0."""
+        if one == other:
+            return 0
+        return max(
+            min(_since_ms(self._shut_ns.get((link.name, stream))) for link, stream in streams)
+            for streams in (self.streams(one, other), self.streams(other, one))
+        )
 
     @property
     def is_late(self) -> bool:
@@ -711,9 +720,10 @@ class Testbed(LocalCluster):
                 await asyncio.wait({work})
                 raise
 
-    def _close(self, links: Iterable[Link]) -> None:
+    def _close(self, links: Iterable[Link], streams: Sequence[Stream]) -> None:
         for link in links:
-            self._shut_ns.setdefault(link.name, time.monotonic_ns())
+            for stream in streams:
+                self._shut_ns.setdefault((link.name, stream), time.monotonic_ns())
 
     def _environ(self, name: str, *, preloads: bool = True) -> dict[str, str]:
         """Return the environment of a node: without settings of Coterie, with the import path, and

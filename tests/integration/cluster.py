@@ -288,20 +288,22 @@ class Cluster(LocalCluster):
     # Faults of links. These need toxiproxy.
 
     def cut(self, source: str, target: str) -> None:
-        """Close one direction: its connection breaks, and new ones are refused."""
-        self.links[source, target].cut()
+        """Block one direction: the connection of the source breaks, and new ones are refused.
 
-    def silence(self, source: str, target: str) -> None:
-        """Drop all data of one direction, and keep its connection open."""
-        link = self.links[source, target]
-        link.silence("upstream")
-        link.silence("downstream")
+        The other direction works until the target misses the responses to its pings.
+        """
+        # The source would send on the connection that the target has opened.
+        self.links[target, source].silence("downstream")
+        self.links[source, target].cut()
 
     def isolate(self, name: str, *, silently: bool = False) -> None:
         """Disconnect a node from all others, in both directions."""
-        for source, target in self.links:
-            if name in (source, target):
-                (self.silence if silently else self.cut)(source, target)
+        for link in (link for pair, link in self.links.items() if name in pair):
+            if silently:
+                link.silence("upstream")
+                link.silence("downstream")
+            else:
+                link.cut()
 
     def slow_down(self, *, latency_ms: int, jitter_ms: int = 0) -> None:
         """Delay all connections."""

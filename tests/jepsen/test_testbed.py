@@ -87,7 +87,7 @@ async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> N
     await bed.heal()
     await bed.until_served()
     _, (near, far) = await bed.roles()
-    way = bed.peers[near, far]
+    way, back = bed.peers[near, far], bed.peers[far, near]
     assert not any(map(bed.gone_ms, bed.names))
     assert bed.shut_ms(near, far) == 0
 
@@ -97,8 +97,11 @@ async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> N
     for do in (bed.cut, bed.silence):
         bed.pause(far)
         await do(way)
+        await bed.silence(back, stream="upstream")
         await until(is_known, "who is gone, and what is shut")
-        assert (bed.gone_ms(near), bed.shut_ms(far, near)) == (0, 0)
+        await bed.mend(back)
+        # Both can send on the other connection.
+        assert (bed.gone_ms(near), bed.shut_ms(near, far), bed.shut_ms(far, near)) == (0, 0, 0)
         bed.resume(far)
         await bed.mend(way)
         assert (bed.gone_ms(far), bed.shut_ms(near, far)) == (0, 0)

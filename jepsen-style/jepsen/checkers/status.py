@@ -10,8 +10,8 @@ response):
 
 - `node.view`: its `GET /v1/cluster` (`role`, `leader`, `term`, `ready`), the response of `GET
   /readyz` just after it (`readyz`), and the state known to the testbed at the time of the request:
-  for how long the reported leader had not been running (`gone_ms`), for how long the connection to
-  it had been closed (`shut_ms`), and whether messages between nodes were delayed (`late`): then old
+  for how long the reported leader had not been running (`gone_ms`), for how long a direction
+  between them had been blocked (`shut_ms`), and whether messages between nodes were delayed (`late`): then old
   messages may arrive at any time, and nothing is judged.
 - `node.read`: a linearizable read at the node; `outcome` is "ok", the code of a refusal, or "late".
 
@@ -23,7 +23,7 @@ False statements:
   timeout;
 - it is ready, but has no leader;
 - it is ready, but its leader has not been running for longer than a follower waits;
-- it is ready, but the connection to its leader has been closed for longer than the timeout of a
+- it is ready, but a direction to or from its leader has been blocked for longer than the timeout of a
   silent connection;
 - `/readyz` contradicts it;
 - it is ready for five seconds with a running, reachable leader, but answers no read.

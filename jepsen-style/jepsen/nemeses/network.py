@@ -2,12 +2,16 @@
 
 They only change links. A *cut* link closes its connections and refuses new ones; a *silent* link
 drops all data while its connections stay open, like a firewall or a failed switch.
+
+If only one direction is blocked, the other one works until the sender misses the responses to its pings
+and closes the connection. This takes longer than an election.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+import itertools
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from coterie.client.aio import Client
@@ -31,6 +35,22 @@ async def _closed(scene: Scene, links: Iterable[Link], **touched: object) -> Asy
         }
     finally:
         await scene.bed.mend(*ways)
+
+
+@asynccontextmanager
+async def _blocked(
+    scene: Scene, ways: Collection[tuple[str, str]], **touched: object
+) -> AsyncIterator[Touched]:
+    """Let no data pass in these directions (source, target) until the end of the block."""
+    bed = scene.bed
+    # The source would send on the connection that the target has opened.
+    back = [bed.peers[way[::-1]] for way in ways if way[::-1] not in ways]
+    try:
+        await bed.silence(*back, stream="downstream")
+        async with _closed(scene, [bed.peers[way] for way in ways], **touched) as closed:
+            yield closed
+    finally:
+        await bed.mend(*back)
 
 
 @asynccontextmanager
@@ -67,8 +87,8 @@ async def majority_ring(scene: Scene) -> AsyncIterator[Touched]:
             for step in range(-reach, reach + 1)
             if step
         }
-    links = [link for way, link in scene.bed.peers.items() if way not in open_ways]
-    async with _closed(scene, links, ring=order) as touched:
+    ways = [way for way in scene.bed.peers if way not in open_ways]
+    async with _blocked(scene, ways, ring=order) as touched:
         yield touched
 
 
@@ -90,12 +110,8 @@ def one_way(*, out: bool, of_leader: bool) -> Make:
     async def fault(scene: Scene) -> AsyncIterator[Touched]:
         leader, others = await scene.bed.roles()
         node = leader if of_leader else scene.rng.choice(others)
-        links = [
-            link
-            for (source, target), link in scene.bed.peers.items()
-            if node == (source if out else target)
-        ]
-        async with _closed(scene, links, nodes=[node]) as touched:
+        ways = [way for way in scene.bed.peers if node == way[0 if out else 1]]
+        async with _blocked(scene, ways, nodes=[node]) as touched:
             yield touched
 
     return fault
@@ -103,9 +119,18 @@ def one_way(*, out: bool, of_leader: bool) -> Make:
 
 @asynccontextmanager
 async def one_link(scene: Scene) -> AsyncIterator[Touched]:
-    """Interrupt one link between two nodes in one direction."""
+    """Block one direction between two nodes."""
     source, target = scene.rng.sample(scene.bed.names, 2)
-    async with _closed(scene, [scene.bed.peers[source, target]]) as touched:
+    async with _blocked(scene, [(source, target)]) as touched:
+        yield touched
+
+
+@asynccontextmanager
+async def one_dialler(scene: Scene) -> AsyncIterator[Touched]:
+    """Let only one node of each pair connect to the other one, as a firewall does."""
+    pairs = itertools.combinations(scene.bed.names, 2)
+    links = [scene.rng.choice(scene.bed.between([one], [other])) for one, other in pairs]
+    async with _closed(scene, links) as touched:
         yield touched
 
 
@@ -218,6 +243,7 @@ FAULTS = (
     _fault("mute-follower", one_way(out=True, of_leader=False)),
     _fault("deaf-follower", one_way(out=False, of_leader=False)),
     _fault("one-link", one_link),
+    _fault("one-dialler", one_dialler),
     _fault("flapping", flapping, (3.0, 10.0)),
     _fault("lagging-follower", lagging_follower, (4.0, 8.0)),
     _fault("latency", poisoned("latency", {"latency": (10, 250), "jitter": (0, 150)})),
