@@ -100,7 +100,10 @@ class Founding:
                 "it with an empty data folder"
             )
         if contact := self._member_in_contact(now):
-            return f"this node is not a member of the cluster of {contact}: run {add}"
+            return (
+                f"this node is not a member of the cluster of {contact}: run {add}; if it was one, and "
+                f"has lost its data, run coterie members replace {settings.node}"
+            )
         return (
             f"this node is empty and belongs to no cluster: to found one of {', '.join(self._names)}, "
             f"run coterie init --endpoints {settings.http} once, with --from-backup FILE to restore "
