@@ -17,8 +17,8 @@ import shutil
 import signal
 import time
 import tomllib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +33,7 @@ from coterie.errors import CoterieError
 from coterie.node.config import Address
 from jepsen.ports import claimed_ports
 from jepsen.progress import STILL_S, progress, until
+from tests.cli.running import clean_environ, finish
 from tests.integration.toxiproxy import Link, Server
 
 # Timeout of a request. Much longer than under load, so that only hanging requests fail.
@@ -144,7 +145,8 @@ class Cluster(LocalCluster):
             LocalMember(name, Address(HOST, ports.pop()), Address(HOST, ports.pop()))
             for name in NAMES
         ]
-        super().__init__(folder, members, on_line=self._heard, on_end=self._ended)
+        access = bool(settings.get("access"))
+        super().__init__(folder, members, on_line=self._heard, on_end=self._ended, access=access)
         self.lines: dict[str, list[str]] = {name: [] for name in NAMES}
         self.links: dict[tuple[str, str], Link] = {}
         self.crashed: list[str] = []
@@ -169,11 +171,14 @@ class Cluster(LocalCluster):
         )
         _clusters.append(self)
         self.prepare()
+        return self
+
+    async def found(self) -> None:
+        """Start the nodes, and found their cluster."""
         await self.start()
         if not self._extra.get("bootstrap"):  # Release 0.2.0 needs it, and has no init.
             await self.init(within_s=CALL_S)
         await self.until_ready()
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         try:
@@ -200,7 +205,7 @@ class Cluster(LocalCluster):
                 proxies.setdefault(str(self.members[target].listen), str(Address(*link.address)))
         file.write_text(as_toml(table), encoding="utf-8")
 
-    async def start_new(self, name: str) -> LocalMember:
+    async def start_new(self, name: str, **settings: object) -> LocalMember:
         """Start a node with an empty data folder. It belongs to no cluster yet."""
         member = LocalMember(
             name, Address(HOST, self._ports.pop()), Address(HOST, self._ports.pop())
@@ -208,9 +213,16 @@ class Cluster(LocalCluster):
         self.members[name], self.lines[name] = member, []
         file = self.folder / f"{name}.toml"
         file.write_text(self._settings(name, "info"), encoding="utf-8")
-        self.configure(name)
+        self.configure(name, **settings)
         await self.start(name)
         return member
+
+    def move(self, name: str) -> str:
+        """Give a node another address for its peers from its next start on, and return it."""
+        listen = Address(HOST, self._ports.pop())
+        self.members[name] = replace(self.members[name], listen=listen)
+        self.configure(name, listen=str(listen), peers={})
+        return str(listen)
 
     async def retire(self, name: str) -> None:
         """Stop a node that was removed from the cluster."""
@@ -322,7 +334,9 @@ class Cluster(LocalCluster):
         """Return the cluster as seen by a node; None if the node is not running."""
         url, most_ms = self.members[name].url, LOOK.attempt_ms
         try:
-            async with Client(url, policy=LOOK, timeout_ms=most_ms) as client:
+            async with Client(
+                url, policy=LOOK, timeout_ms=most_ms, token=self.root_token
+            ) as client:
                 state = await client.cluster()
         except CoterieError:
             return None
@@ -393,6 +407,37 @@ class Cluster(LocalCluster):
             return found[0] if len(found) == len(states) and len(digests) == 1 else None
 
         return await until(level, "all nodes at one position")
+
+    async def until_reported(self, name: str, words: str) -> None:
+        """Wait until `/readyz` of a node explains its state with these words."""
+
+        async def is_reported() -> bool:
+            try:
+                reply = await self.get(name, "/readyz")
+            except aiohttp.ClientError:
+                return False  # It is starting.
+            return reply.status == 503 and words in reply.body["detail"]
+
+        await until(is_reported, f"{words} at {name}")
+
+    async def run(self, *arguments: str, at: Iterable[str] = ()) -> tuple[int, str, str]:
+        """Run `coterie` with these nodes as endpoints, by default the running ones; see `finish`."""
+        endpoints = ",".join(self.members[name].url for name in at or self.running)
+        token = {} if self.root_token is None else {"COTERIE_ACCESS_TOKEN": self.root_token}
+        return await finish(*arguments, environ=clean_environ(COTERIE_ENDPOINTS=endpoints, **token))
+
+    async def succeeds(self, *arguments: str, at: Iterable[str] = ()) -> str:
+        """Like `run`, but the command must succeed; return its output."""
+        code, out, err = await self.run(*arguments, at=at)
+        assert code == 0, out + err
+        return out
+
+    async def start_empty(self, *names: str) -> None:
+        """Kill nodes, and start them without their data."""
+        await self.kill9(*names)
+        for name in names:
+            self.wipe(name)
+        await self.start(*names)
 
     async def figures(self, name: str) -> dict[str, float]:
         """Return the metrics of a node without labels. They can be a second old."""
@@ -518,12 +563,18 @@ class Cluster(LocalCluster):
 
 @contextlib.asynccontextmanager
 async def started(
-    folder: Path, *, server: Server | None = None, source: Path | None = None, **settings: object
+    folder: Path,
+    *,
+    server: Server | None = None,
+    source: Path | None = None,
+    is_founded: bool = True,
+    **settings: object,
 ) -> AsyncIterator[Cluster]:
     """Run a cluster. It ends with the block, or if this process dies.
 
     Args:
         source: folder with another version for all nodes.
+        is_founded: if False, only the settings are written, and no node runs yet.
     """
     with contextlib.ExitStack() as claims:
         ports = claimed_ports(2 * len(NAMES) + len(_pairs()) + 2 * ADDED_MAX, claims)
@@ -532,6 +583,8 @@ async def started(
             cluster.sources = dict.fromkeys(NAMES, source)
         try:
             async with cluster:
+                if is_founded:
+                    await cluster.found()
                 yield cluster
         finally:
             # Journals preallocate space, which would fill a small disk.

@@ -18,7 +18,6 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 SETTINGS = {"snapshot_entries": 100}
 
-NODES = [argument for name in NAMES for argument in ("--node", name)]
 PUT = "/v1/tubes/mail/jobs"
 
 
@@ -56,10 +55,9 @@ async def test_restore_a_backup_that_was_made_under_load(cluster: Cluster, tmp_p
     found = json.loads(out)
     assert (found["cluster"], found["contents"]["jobs"]) == ("local", 20)
 
-    folder = tmp_path / "new"
-    code, _, err = await finish("restore", str(file), "--data", str(folder), *NODES)
-    assert (code, err) == (0, "")
-    async with started(folder) as new:
+    async with started(tmp_path / "new", is_founded=False) as new:
+        await new.start()
+        await new.succeeds("init", "--from-backup", str(file))
         # The Idempotency-Keys are kept too, on every node.
         for node in NAMES:
             assert {key: await put(new, key, node) for key in jobs} == jobs
@@ -79,16 +77,16 @@ async def test_nodes_of_the_old_cluster_are_refused(cluster: Cluster, tmp_path: 
     token = await next_token(cluster, "recovered")
     await cluster.agree()
     await cluster.kill9(*NAMES)
-    old = [argument for name in NAMES[:2] for argument in ("--from", str(cluster.folder / name))]
-    made = cluster.folder / "made"
-    code, out, err = await finish("recover", *old, "--data", str(made), *NODES)
-    assert (code, err) == (0, ""), err
-    assert "all later writes are lost" in out
-    for name in NAMES[:2]:
+    for name in NAMES:
         (cluster.folder / name).rename(tmp_path / name)
-        (made / name).rename(cluster.folder / name)
+    await cluster.start()
+    old = [argument for name in NAMES[:2] for argument in ("--from", str(tmp_path / name))]
+    assert "writes are lost" in await cluster.succeeds("recover", *old)
     # n3 comes back with its old folder, the same address and the same secret.
-    await cluster.start(*NAMES)
+    await cluster.kill9("n3")
+    (cluster.folder / "n3").rename(tmp_path / "new")
+    (tmp_path / "n3").rename(cluster.folder / "n3")
+    await cluster.start("n3")
     await cluster.until_ready("n1", "n2")
     assert await put(cluster, "before") == job
     assert await next_token(cluster, "recovered") > token
@@ -102,7 +100,7 @@ async def test_nodes_of_the_old_cluster_are_refused(cluster: Cluster, tmp_path: 
     await until(is_refused, "n3 refused")
     await cluster.kill9("n3")
     (cluster.folder / "n3").rename(tmp_path / "n3")
-    (made / "n3").rename(cluster.folder / "n3")
+    (tmp_path / "new").rename(cluster.folder / "n3")
     await cluster.start("n3")
     await cluster.agree()
 
@@ -130,14 +128,16 @@ async def test_a_killed_node_and_a_damaged_file(cluster: Cluster, tmp_path: Path
     damaged = tmp_path / "damaged.backup"
     flipped = bytearray(data)
     flipped[len(data) // 2] ^= 1
-    for content in (data[:-1], data[: len(data) // 2], bytes(flipped), b"", b"hello"):
-        damaged.write_bytes(content)
-        for command in (("backup", "verify"), ("restore", "--data", str(tmp_path / "x"), *NODES)):
-            code, out_text, said = await finish(*command, str(damaged))
-            assert (code, out_text) == (1, "")
-            assert "use another backup" in said
-            assert "Traceback" not in said
-    assert not (tmp_path / "x").exists()
+    async with started(tmp_path / "new", is_founded=False) as new:
+        await new.start()
+        for content in (data[:-1], data[: len(data) // 2], bytes(flipped), b"", b"hello"):
+            damaged.write_bytes(content)
+            for command in (("backup", "verify"), ("init", "--from-backup")):
+                code, out_text, said = await new.run(*command, str(damaged))
+                assert (code, out_text) == (1, "")
+                assert "use another backup" in said
+                assert "Traceback" not in said
+        await new.succeeds("init", "--from-backup", str(file))
 
 
 async def test_a_schedule_keeps_the_newest(cluster: Cluster, tmp_path: Path) -> None:
