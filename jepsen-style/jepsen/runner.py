@@ -26,6 +26,7 @@ import coterie
 from jepsen import nemeses, reports, testbed, workloads
 from jepsen.checkers.backups import Backups
 from jepsen.checkers.hygiene import Hygiene
+from jepsen.checkers.operators import Elections, OneCluster
 from jepsen.checkers.progress import Progress
 from jepsen.checkers.replicas import Replicas
 from jepsen.checkers.status import Status
@@ -209,7 +210,9 @@ async def run(
     say("judging" if not notes.trouble else f"problem: {notes.trouble[:300]}")
     always: list[Checker] = [Replicas(), Progress(), Hygiene()]
     if plan.system.has_probes:
-        always.append(Status())
+        always += Status(), OneCluster()
+    if any(line.f == "majority.left" for line in lines):
+        always.append(Elections())
     if any(line.f == "backup.restored" for line in lines):
         always.append(Backups())
     notes.verdicts += await asyncio.to_thread(_judged, workload, lines, always)
@@ -430,6 +433,7 @@ async def _look_at(bed: Testbed, recorder: Recorder, name: str) -> None:
         "term": view.term,
         "ready": view.ready,
         "readyz": is_ready,
+        "cluster_id": view.cluster_id,
         "gone_ms": gone_ms.get(view.leader or "", 0),
         "shut_ms": shut_ms.get(view.leader or "", 0),
         "late": is_late or bed.is_late,

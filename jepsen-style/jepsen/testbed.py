@@ -99,6 +99,13 @@ class End:
         return f"{self.node} {processes.ending_of(self.returncode)}{last}"
 
 
+class PeerView(msgspec.Struct, frozen=True):
+    """The position that a node has reported to another one."""
+
+    id: str
+    applied: int | None = None
+
+
 class View(msgspec.Struct, frozen=True):
     """The cluster as reported by one node in `GET /v1/cluster`, as far as it is needed here."""
 
@@ -110,6 +117,8 @@ class View(msgspec.Struct, frozen=True):
     applied: int
     digest: str
     ready: bool
+    cluster_id: str | None = None
+    nodes: tuple[PeerView, ...] = ()
 
     @property
     def leads(self) -> bool:
@@ -180,6 +189,7 @@ class Testbed(LocalCluster):
         ends: ended processes, in order.
         complaints: (node, log line) that a correct node never writes.
         disks: the simulated disks by node, if the shim is loaded.
+        moved: nodes that may listen at another address, where they are reached without links.
         later: the folder of a later version. upgraded: nodes that use it from their next start.
     """
 
@@ -218,6 +228,7 @@ class Testbed(LocalCluster):
         self.outside: set[str] = set()
         self.paused: set[str] = set()
         self.held: set[str] = set()
+        self.moved: set[str] = set()
         self._stopping: set[str] = set()
         # Since when a node is stopped or suspended, or a stream is closed (`time.monotonic_ns`).
         self._gone_ns: dict[str, int] = {}
@@ -278,16 +289,22 @@ class Testbed(LocalCluster):
         """Write the settings, with the links as proxies for the peers."""
         super().prepare(log_level=log_level)
         for name in self.members:
-            file = self._settings_file(name)
-            table = tomllib.loads(file.read_text(encoding="utf-8")) | self._settings_of_all
-            table["connect_to"] = {
+            connect_to = {
                 str(self.members[target].listen): str(Address(*link.address))
                 for (source, target), link in self.peers.items()
                 if source == name
             }
-            file.write_text(as_toml(table), encoding="utf-8")
+            self.configure(name, {**self._settings_of_all, "connect_to": connect_to})
             self.disks[name].prepare()
             self.clocks[name].prepare()
+
+    def configure(self, name: str, settings: Mapping[str, object]) -> dict[str, object]:
+        """Change settings of a node for its next start, and return the previous values. None is no value."""
+        file = self._settings_file(name)
+        before = tomllib.loads(file.read_text(encoding="utf-8"))
+        after = {key: value for key, value in {**before, **settings}.items() if value is not None}
+        file.write_text(as_toml(after), encoding="utf-8")
+        return {key: before.get(key) for key in settings}
 
     async def start(self, *names: str) -> None:
         """Start the given nodes, or all of the cluster; running ones are ignored."""
@@ -330,7 +347,13 @@ class Testbed(LocalCluster):
             stderr=asyncio.subprocess.STDOUT,
             preexec_fn=processes.dies_with_parent(),
         )
-        said, _ = await process.communicate()
+        try:
+            said, _ = await process.communicate()
+        except asyncio.CancelledError:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()
+            raise
         if process.returncode:
             raise RuntimeError(f"coterie {words[0]}: exit code {process.returncode}: {said!r}")
 
@@ -501,7 +524,7 @@ class Testbed(LocalCluster):
 
     def shut_ms(self, one: str, other: str) -> int:
         """Return for how long at least one direction between two nodes has certainly been blocked; else 0."""
-        if one == other:
+        if one == other or self.moved & {one, other}:
             return 0
         return max(
             min(_since_ms(self._shut_ns.get((link.name, stream))) for link, stream in streams)
@@ -522,12 +545,16 @@ class Testbed(LocalCluster):
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
 
-    async def read(self, name: str) -> str:
+    async def read(self, name: str, at: str | None = None) -> str:
         """Perform a linearizable read at a node, without its link: return "ok", the code of a
         refusal, "late", or "unreachable".
+
+        Args:
+            at: base URL, if it is not the usual one.
         """
         assert self._http is not None, "the testbed is not open"
-        url, most = f"{self.members[name].url}/v1/locks/read", aiohttp.ClientTimeout(total=_READ_S)
+        url = f"{at or self.members[name].url}/v1/locks/read"
+        most = aiohttp.ClientTimeout(total=_READ_S)
         try:
             async with self._http.get(url, timeout=most) as response:
                 problem = msgspec.json.decode(await response.read())

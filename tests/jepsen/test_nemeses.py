@@ -233,7 +233,7 @@ async def test_a_change_of_members_is_repeated_until_it_succeeds() -> None:
             return View("n2", "n1", "follower", 3, 9, 9, "d", ready=next(is_ready))
 
     scene = Scene(cast(Testbed, Bed()), random.Random(0), Recorder())
-    await members._change(scene, "replace", "n2")
+    await members.change(scene, "replace", "n2")
     assert not outputs
 
 

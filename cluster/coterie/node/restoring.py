@@ -208,13 +208,13 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
         FolderUnusable: a folder is in use, or has no data.
         JournalCorrupt, SnapshotCorrupt, IdentityMismatch, OSError: a folder is damaged.
     """
-    ends = {folder: _SavedFolder(folder).end for folder in folders}
+    ends = {folder: SavedFolder(folder).end for folder in folders}
     # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
-    info, machine = _SavedFolder(max(ends, key=ends.__getitem__)).replay()
+    info, machine = SavedFolder(max(ends, key=ends.__getitem__)).replay()
     write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
 
 
-class _SavedFolder:
+class SavedFolder:
     """The data folder of a node that does not run. It is not changed."""
 
     def __init__(self, folder: Path) -> None:

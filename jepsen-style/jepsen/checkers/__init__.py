@@ -53,5 +53,6 @@ The checkers (created without arguments; tolerances are keyword arguments):
 | K11 | `replicas` | `Replicas` (the runner's) |
 | K12 | `durability` | `Durability` (every workload's) |
 | K13 | `progress` | `Progress` (the runner's) |
+| K13, K14 | `operators` | `Elections`, `OneCluster` (the runner's) |
 | K15 | `hygiene`, `status` | `Hygiene`, `Status` (the runner's) |
 """

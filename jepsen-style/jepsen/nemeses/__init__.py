@@ -17,6 +17,7 @@ from jepsen.nemeses import (
     disks,
     files,
     members,
+    mistakes,
     network,
     operations,
     processes,
@@ -28,7 +29,10 @@ __all__ = ["FAMILIES", "FAULTS", "Lanes", "Nemesis", "NotHereError", "Scene", "m
 
 FAULTS: dict[str, Fault] = {
     fault.name: fault
-    for room in (network, processes, operations, clients, clocks, disks, files, members, disasters)
+    for room in (
+        *(network, processes, operations, clients, clocks, disks, files),
+        *(members, mistakes, disasters),
+    )
     for fault in room.FAULTS
 }
 FAMILIES: tuple[str, ...] = tuple(dict.fromkeys(fault.family for fault in FAULTS.values()))
@@ -65,7 +69,8 @@ def make(name: str, *, equipment: Collection[str], arena: Arena | None = None) -
             [fault for fault in here if fault.family in _NODE_FAMILIES],
             [fault for fault in here if fault.family == network.FAMILY],
             [fault for fault in here if fault.family == clients.FAMILY],
-            [fault for fault in here if fault.family == members.FAMILY],
+            # One lane, so that at most one node lacks its data.
+            [fault for fault in here if fault.family in (members.FAMILY, mistakes.FAMILY)],
         ]
         return Lanes(name, lanes, rest_s=(0.5, 5.0), arena=arena)
     if name in FAMILIES:

@@ -7,14 +7,16 @@ and `unfenced`, whose store keeps the tokens that it has seen. `mixed` does not 
 from __future__ import annotations
 
 import asyncio
-import shutil
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from coterie.client.aio import Client
 from coterie.client.core import Request, path_of
 from coterie.errors import Refused
-from jepsen.nemeses.base import Fault, Scene, Touched
+from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.mistakes import init_in_vain
 from jepsen.testbed import Testbed
 
 FAMILY = "disasters"
@@ -23,56 +25,73 @@ _APART_S = 5.0
 """Enough for the command to start on a busy machine."""
 
 _ZOMBIE_S = 3.0
-_NEW, _OLD = "new", "old"
 
 
-@asynccontextmanager
-async def restore(scene: Scene) -> AsyncIterator[Touched]:
-    """Back up the cluster under load, continue, lose all nodes, and restore the backup."""
-    bed = scene.bed
-    file = str(bed.root / "restored.backup")
-    async with scene.nodes, _new_cluster(scene):
-        _, others = await bed.roles()
-        node = scene.rng.choice(others)
-        job = await _backed_up(scene, node, file)
-        # Writes of this time are lost.
-        await scene.rest(scene.seconds(0.5, 3.0))
-        await bed.kill9(*bed.names, children=True)
-        yield {"nodes": list(bed.names), "from": node}
-        await _make(bed, "restore", file)
-        await bed.start(*bed.names)
-        await bed.until_served()
-        scene.fact("backup.restored", job, found=await _exists(bed, job))
+def restore(times: int) -> Make:
+    """Back up the cluster under load; then continue, lose all nodes, and restore it, once or more."""
+
+    @asynccontextmanager
+    async def fault(scene: Scene) -> AsyncIterator[Touched]:
+        bed = scene.bed
+        file = str(bed.root / "restored.backup")
+        async with scene.nodes, _new_cluster(scene):
+            _, others = await bed.roles()
+            node = scene.rng.choice(others)
+            job = await _backed_up(scene, node, file)
+            for number in range(times):
+                # Writes of this time are lost.
+                await scene.rest(scene.seconds(0.5, 3.0))
+                await bed.kill9(*bed.names, children=True)
+                if number:
+                    await asyncio.sleep(scene.seconds(*_HOLD_S))
+                else:
+                    yield {"nodes": list(bed.names), "from": node}
+                for name in bed.names:
+                    bed.wipe(name)
+                await _found(scene, "init", "--from-backup", file)
+                scene.fact("backup.restored", job, found=await _exists(bed, job))
+
+    return fault
 
 
 @asynccontextmanager
 async def survivor(scene: Scene) -> AsyncIterator[Touched]:
-    """Restore from the only data folder left. Another node returns with its old one, and is refused."""
+    """Recover from the only data folder left. Another node runs with its old one before and afterwards."""
     bed = scene.bed
     one, zombie = scene.rng.sample(bed.names, 2)
-    async with scene.nodes, _new_cluster(scene):
+    async with scene.nodes, _new_cluster(scene) as aside:
         await bed.kill9(*bed.names, children=True)
         yield {"nodes": list(bed.names), "from": one, "zombie": zombie}
-        await _make(bed, "recover", "--from", str(bed.folder / one), but=zombie)
+        for name in bed.names:
+            if name != zombie:
+                (bed.folder / name).rename(aside / name)
         await bed.start(*bed.names)
+        await init_in_vain(scene, one)
+        await bed.kill9(*bed.names, children=True)
+        (bed.folder / zombie).rename(aside / zombie)
+        await _found(scene, "recover", "--from", str(aside / one))
+        await bed.kill9(zombie, children=True)
+        (bed.folder / zombie).rename(aside / "new")
+        (aside / zombie).rename(bed.folder / zombie)
+        await bed.start(zombie)
         await scene.rest(_ZOMBIE_S)
         await bed.kill9(zombie, children=True)
-        _swap(bed, zombie)
+        bed.wipe(zombie)
+        (aside / "new").rename(bed.folder / zombie)
         await bed.start(zombie)
         await bed.until_served()
 
 
 @asynccontextmanager
-async def _new_cluster(scene: Scene) -> AsyncIterator[None]:
-    """Keep other faults from starting the nodes, and remove the folders of the old cluster at the end."""
+async def _new_cluster(scene: Scene) -> AsyncIterator[Path]:
+    """Keep other faults from starting the nodes; yield a temporary place for data folders."""
     bed = scene.bed
     bed.held |= set(bed.names)
     try:
-        yield
+        with tempfile.TemporaryDirectory(dir=bed.root) as aside:
+            yield Path(aside)
     finally:
         bed.held -= set(bed.names)
-        for folder in (_NEW, _OLD):
-            shutil.rmtree(bed.root / folder, ignore_errors=True)
 
 
 async def _backed_up(scene: Scene, node: str, file: str) -> str:
@@ -105,26 +124,20 @@ async def _exists(bed: Testbed, job: str) -> bool:
         return True
 
 
-async def _make(bed: Testbed, *command: str, but: str | None = None) -> None:
-    """Make a new cluster, and give each node its folder, except for one."""
-    nodes = [word for name in bed.names for word in ("--node", name)]
-    await bed.tool(*command, "--data", str(bed.root / _NEW), *nodes)
-    for name in bed.names:
-        if name != but:
-            _swap(bed, name)
-
-
-def _swap(bed: Testbed, name: str) -> None:
-    """Replace the data folder of a stopped node by the new one."""
-    (bed.root / _OLD).mkdir(exist_ok=True)
-    (bed.folder / name).rename(bed.root / _OLD / name)
-    (bed.root / _NEW / name).rename(bed.folder / name)
+async def _found(scene: Scene, *command: str) -> None:
+    """Start the nodes, which are empty, and found a new cluster with this command."""
+    bed = scene.bed
+    await bed.start(*bed.names)
+    scene.fact("init.asked", command[0])
+    await bed.tool(*command, "--endpoints", ",".join(bed.endpoints))
+    await bed.until_served()
 
 
 # Longer than the TTL of the workloads: clients may rely on their locks until it has passed.
 _HOLD_S = (1.0, 3.0)
 
 FAULTS = (
-    Fault("restore", FAMILY, restore, _HOLD_S),
+    Fault("restore", FAMILY, restore(1), _HOLD_S),
+    Fault("restore-twice", FAMILY, restore(2), _HOLD_S),
     Fault("survivor", FAMILY, survivor, _HOLD_S),
 )

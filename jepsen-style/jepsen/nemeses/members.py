@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from jepsen.nemeses.base import Fault, Make, Scene, Touched
-from jepsen.testbed import Testbed
+from jepsen.testbed import UNUSABLE, Testbed
 
 FAMILY = "members"
 
@@ -32,18 +32,18 @@ async def resize(scene: Scene) -> AsyncIterator[Touched]:
     for name in added:
         bed.wipe(name)
         await bed.start(name)
-        await _change(scene, "add", name, str(bed.members[name].listen))
+        await change(scene, "add", name, str(bed.members[name].listen))
         # Not earlier, because other faults may damage as many nodes as this size allows.
         bed.outside.remove(name)
     yield {"nodes": added}
     for _ in added:
         leader, others = await bed.roles()
         name = scene.rng.choice([leader, scene.rng.choice(others)])
-        await _change(scene, "remove", name)
+        await change(scene, "remove", name)
         async with scene.nodes:
             await bed.kill9(name, children=True)
             bed.outside.add(name)
-        await _refused(scene, name)
+        await check_refused(scene, name)
         await bed.kill9(name, children=True)
 
 
@@ -51,9 +51,9 @@ async def resize(scene: Scene) -> AsyncIterator[Touched]:
 async def demote(scene: Scene) -> AsyncIterator[Touched]:
     """Make a voter a learner for some time."""
     (name,) = scene.some_nodes(1)
-    await _change(scene, "demote", name)
+    await change(scene, "demote", name)
     yield {"nodes": [name]}
-    await _change(scene, "promote", name)
+    await change(scene, "promote", name)
 
 
 @asynccontextmanager
@@ -63,9 +63,9 @@ async def lost_disk(scene: Scene) -> AsyncIterator[Touched]:
     async with scene.nodes:
         await scene.bed.kill9(name, children=True)
         scene.bed.wipe(name)
-        await _refused(scene, name)
+        await check_refused(scene, name)
     yield {"nodes": [name]}
-    await _change(scene, "replace", name)
+    await change(scene, "replace", name)
 
 
 @asynccontextmanager
@@ -86,16 +86,21 @@ async def old_copy(scene: Scene) -> AsyncIterator[Touched]:
         copy.rename(data)
         # Nodes that have not seen a later start cannot refuse the copy.
         if _is_known_as_old(bed, name):
-            await _refused(scene, name)
+            await check_refused(scene, name, UNUSABLE)
             await bed.kill9(name, children=True)
         bed.wipe(name)
         await bed.start(name)
-    await _change(scene, "replace", name)
+    await change(scene, "replace", name)
 
 
-async def _refused(scene: Scene, name: str) -> None:
-    """Run a node that the others must refuse, and check that it serves no reads."""
+async def check_refused(scene: Scene, name: str, *returncodes: int) -> None:
+    """Run a node that the others must refuse, and check that it serves no reads.
+
+    Args:
+        returncodes: with which it may stop.
+    """
     await scene.bed.start(name)
+    scene.bed.excuse(name, *returncodes)
     answers = 0
     while answers < _REFUSALS and name in scene.bed.running:
         answer = await scene.bed.read(name)
@@ -105,7 +110,7 @@ async def _refused(scene: Scene, name: str) -> None:
         await asyncio.sleep(0.3)
 
 
-async def _change(scene: Scene, action: str, name: str, *more: str) -> None:
+async def change(scene: Scene, action: str, name: str, *more: str) -> None:
     """Change the members, and repeat the command while other faults prevent it.
 
     Raises:
