@@ -39,7 +39,9 @@ FAMILIES: tuple[str, ...] = tuple(dict.fromkeys(fault.family for fault in FAULTS
 
 # Families that stop and start nodes share one lane, because they would otherwise wait for each
 # other.
-_NODE_FAMILIES = ("processes", "operations", "disks", "clocks", "files")
+_NODE_FAMILIES = ("processes", "operations", "disks", "clocks")
+# Families that make nodes lose their data share one lane, so that a majority always has it.
+_DATA_FAMILIES = ("files", "members", "mistakes")
 
 
 class NotHereError(Exception):
@@ -69,8 +71,7 @@ def make(name: str, *, equipment: Collection[str], arena: Arena | None = None) -
             [fault for fault in here if fault.family in _NODE_FAMILIES],
             [fault for fault in here if fault.family == network.FAMILY],
             [fault for fault in here if fault.family == clients.FAMILY],
-            # One lane, so that at most one node lacks its data.
-            [fault for fault in here if fault.family in (members.FAMILY, mistakes.FAMILY)],
+            [fault for fault in here if fault.family in _DATA_FAMILIES],
         ]
         return Lanes(name, lanes, rest_s=(0.5, 5.0), arena=arena)
     if name in FAMILIES:

@@ -5,7 +5,8 @@ Only a minority of the nodes is damaged. Such a node may refuse to start (exit c
 end that is provably incomplete, or start normally if it does not need the damaged data. It must not
 return wrong data; the checkers verify this.
 
-A node that refused to start gets its undamaged files back.
+A node that refused to start gets its undamaged files back. One that has started without entries that it
+had acknowledged stops as an old copy when a peer proves this, and is replaced.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.members import change
 from jepsen.testbed import UNUSABLE, Testbed
 
 FAMILY = "files"
-_START_S = 20.0
+_START_S = 60.0
 _LEVEL_S = 5.0
 
 Harm = Callable[[Path, random.Random], dict[str, object] | None]
@@ -174,10 +176,18 @@ async def _recovered(scene: Scene, name: str, whole: Path) -> None:
     """Wait for the result; if the node refused its files, restore them."""
     bed = scene.bed
     refused = await _refuses(bed, name)
+    if refused:
+        await bed.ended(name)  # Its last lines.
     scene.fact(
         "files.refused" if refused else "files.accepted", name, words=list(bed.words(name)[-2:])
     )
-    if refused or name not in bed.running:
+    if refused and "is an old copy" in "".join(bed.words(name)[-3:]):
+        # Peers may have seen this start, and would refuse the undamaged files too.
+        shutil.rmtree(whole)
+        bed.wipe(name)
+        await bed.start(name)
+        await change(scene, "replace", name)
+    elif refused or name not in bed.running:
         data = bed.folder / name
         await bed.kill9(name, children=True)
         shutil.rmtree(data)
@@ -188,12 +198,12 @@ async def _recovered(scene: Scene, name: str, whole: Path) -> None:
 
 
 async def _refuses(bed: Testbed, name: str) -> bool:
-    """Return whether the node stops, instead of becoming ready or running for long enough."""
+    """Return whether the node stops, instead of becoming ready with reports of all its peers."""
     for _ in range(round(_START_S / 0.1)):
         if name not in bed.running:
             return True
         view = await bed.look(name)
-        if view is not None:
+        if view is not None and view.ready and all(node.applied for node in view.nodes):
             return False
         await asyncio.sleep(0.1)
     return name not in bed.running
