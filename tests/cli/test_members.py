@@ -57,7 +57,7 @@ async def test_a_node_is_added() -> None:
         code, out, err = await run(server, "add", "n4", "n4:7201", "--replaces", "n2")
         assert (code, out) == (0, "n4 is a voter\n")
         start, how, log, removing = err.splitlines()
-        assert start.startswith("n4 does not respond at n4:7201; start it there")
+        assert start.startswith("n4 does not respond at n4:7201, or is refused")
         assert "access and TLS" in start
         assert how.endswith("--http n4:7101 --listen n4:7201 --peers n1=n1:7201")
         assert (log, removing) == ("n4 receives the log: 60 %", "n4 is a voter; removing n2")

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from aiohttp import web
 
 from coterie.cli.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of, judge
 from coterie.client.responses import ClusterState
@@ -104,8 +105,14 @@ class TestVerdicts:
         assert verdict == DEGRADED
         assert reasons[0].startswith(said)
         assert len(reasons) == 1
-        reasons = ["no leader, according to n1: writes are not possible", *reasons]
-        assert judge(state(leader=None, **more), failures) == (UNAVAILABLE, reasons)
+        verdict, reasons = judge(state(leader=None, **more), failures)
+        assert (verdict, len(reasons)) == (UNAVAILABLE, 2)
+        assert reasons[0] == "no leader, according to n1: writes are not possible"
+        assert reasons[1].startswith(said)
+
+    def test_an_empty_node_shows_its_advice(self) -> None:
+        empty = state(leader=None, why_not_ready="run coterie init")
+        assert judge(empty, {}) == (UNAVAILABLE, ["n1 knows no members: run coterie init"])
 
     def test_missing_values_are_not_a_problem(self) -> None:
         """Older nodes do not send all fields."""
@@ -147,6 +154,28 @@ class TestCommand:
                     command, "--endpoints", f"{one.endpoint},{two.endpoint}"
                 )
                 assert (code, found in out, "stop the nodes" in out) == (wanted, True, True), out
+            for words, wanted in ((("backup", "-"), 4), (("init", "--if-needed"), 1)):
+                code, out, err = await finish(
+                    *words, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                )
+                assert (code, out, found in err) == (wanted, "", True), err
+
+    async def test_init_reports_the_founding_if_the_founder_fails_after_it(self) -> None:
+        """Exit code 4 would mean that nothing has happened."""
+        async with SmallServer() as server:
+            server.cluster = view(nodes=[node("n1")], cluster_id=None)
+            founded = False
+
+            async def gate(path: str) -> web.Response | None:
+                nonlocal founded
+                if path == "/v1/cluster/init":
+                    founded = True
+                    return web.json_response({})
+                return web.Response(status=404) if founded else None
+
+            server.gate = gate
+            code, _, err = await finish("init", "--wait", "1s", "--endpoints", server.endpoint)
+        assert (code, "the cluster is founded, but" in err) == (1, True), err
 
     async def test_global_options_before_the_command(self) -> None:
         """They override the environment; options after the command override them."""

@@ -35,7 +35,7 @@ class SoloNode:
         self._rounds_due = 0
         self._loop = asyncio.get_running_loop()
         use_clock(self._clock)
-        identity = Identity.open(self._disk, cluster="solo", node="n1", fresh_unique="0" * 32)
+        identity = Identity.open(self._disk, cluster="solo", node="n1", fresh_unique=folder.name)
         self.node = Node(
             NodeSettings(node="n1", listen_first=0.0),
             admission=Admission(identity, (b"secret",)),

@@ -21,7 +21,7 @@ from jepsen import nemeses, workloads
 from jepsen.zoo import hunt
 from jepsen.zoo.registry import ZOO
 from jepsen.zoo.species import Plant, edited, planted, replaced
-from tests.simulation import faults
+from tests.simulation import faults, operators
 from tests.simulation import workloads as simulated_workloads
 from tests.simulation.plan import PROFILES
 from tests.tools.toxiproxy_server import ROOT
@@ -73,7 +73,10 @@ def test_the_searches_of_a_plant_are_valid(plant: Plant) -> None:
         assert one.laws
         assert not [law for law in one.laws if f'"{law}"' not in SIMULATOR_SOURCE]
         assert one.profile in PROFILES
-        assert set(one.faults) | set(one.settings.get("faults", ())) <= set(faults.FAULTS)
+        assert set(one.faults) | set(one.settings.get("faults", ())) <= {
+            *faults.FAULTS,
+            *operators.FAULTS,
+        }
         assert simulated_workloads.find(one.workload)
     if plant.real is not None:
         assert plant.real.checks

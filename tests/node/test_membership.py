@@ -67,3 +67,9 @@ def test_the_only_voter_stays(action: str) -> None:
     alone = Members("id", {"n1": Member("n1:1", "disk"), "n2": Member("n2:1", "x", is_voter=False)})
     with pytest.raises(Refused, match="only voter"):
         changed(alone, action, "n1")
+
+
+def test_a_node_does_not_get_the_address_of_another_one() -> None:
+    assert changed(THREE, "update", "n3", address="x:1").nodes["n3"] == Member("x:1", "disk n3")
+    with pytest.raises(Refused, match='"n1" is at n1:1'):
+        changed(THREE, "update", "n3", address="n1:1")

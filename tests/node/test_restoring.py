@@ -65,6 +65,15 @@ def test_positions_follow_the_time() -> None:
     assert raised_index(second, 0) > second
 
 
+def test_a_backup_that_is_ahead_of_the_clock_keeps_its_lead() -> None:
+    """After a high `above`, its restores started at the same token and the same ids."""
+    _, _, machine = restore(backup_of(busy()[0].machine), above=2**50)
+    machine.core.wall_ms = NOW_MS
+    backup = backup_of(machine)
+    first, second = (restore(backup, now_ms=NOW_MS + ms).head.index for ms in (5_000, 6_000))
+    assert machine.index < first == second - 2**20
+
+
 def test_sessions_are_closed() -> None:
     """Locks are free, jobs are ready, waits have ended; tokens continue above all earlier ones."""
     drive, ann, ben = busy()
@@ -199,3 +208,5 @@ async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             assert node.node.machine.index > 2**32
         finally:
             node.close()
+    with pytest.raises(FolderUnusable, match="belong to different clusters"):
+        back_up_newest([old, new], -1)

@@ -53,7 +53,7 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
     "peers_differ": ProblemType(409, "The nodes name different peers", False, True),
     "backup_invalid": ProblemType(409, "The backup cannot be used", False, True),
     "tokens_undecided": ProblemType(409, "The backup contains access tokens", False, True),
-    "member_exists": ProblemType(409, "Another node has this name", False, True),
+    "member_exists": ProblemType(409, "Another node has this name or address", False, True),
     "last_voter": ProblemType(409, "The last voter cannot be removed", False, True),
     "members_changing": ProblemType(
         409, "Another change of the members is in progress", True, True

@@ -27,6 +27,7 @@ from coterie.cli.options import (
     timeout_option,
     tls_context,
 )
+from coterie.cli.status import request_states, several_clusters
 from coterie.client.authorization import authorization
 from coterie.durations import roughly
 
@@ -137,6 +138,11 @@ def _back_up(
     """Make one backup, print one line, and return the exit code."""
     started_s = time.monotonic()
     try:
+        # A backup of the wrong cluster could replace the right ones.
+        if len(endpoints) > 1 and (
+            conflict := several_clusters(request_states(endpoints, 1_000)[0])
+        ):
+            raise _DownloadFailed(conflict)
         if str(file) == "-":
             info, size = _download(endpoints, 0, sys.stdout.buffer)
             sys.stdout.buffer.flush()

@@ -186,8 +186,10 @@ def cluster_health(
             cure = "stop the node that differs from the others, keep its data, and replace it"
         elif "no access control" in reason:
             cure = "set access = true, and restart it"
+        elif "knows no members" in reason:
+            cure = "see coterie init --help, and coterie members --help"
         elif "has lost its data" in reason:
-            cure = "or restore its data folder, if its disk still exists"
+            cure = "or start it with its own disk, if that still exists; never with a copy"
         elif "has expired: new" in reason:
             cure = "replace the files; running nodes load them within 30 s"
         elif "tolerates no failure" in reason:

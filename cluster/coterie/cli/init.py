@@ -25,6 +25,7 @@ from coterie.cli.options import (
     setting,
     stacked,
 )
+from coterie.cli.status import several_clusters
 from coterie.client.core import Policy, Request
 from coterie.client.responses import ClusterState
 from coterie.errors import CoterieError, Refused
@@ -43,7 +44,7 @@ is in contact with one of them.
 Examples:
   coterie init --endpoints 10.0.0.1:7101
   coterie init --endpoints 10.0.0.1:7101 --from-backup orders.backup
-  coterie init --from-backup orders.backup --above 33000000000000 --keep-tokens none
+  coterie init --from-backup orders.backup --above 5376783974401 --keep-tokens none
 
 Restore only when the old nodes have been stopped for the longest TTL of a session: until then, clients
 rely on their locks. A restore loses everything that was written after the backup, and closes all sessions.
@@ -146,8 +147,9 @@ def _report_restore(info: BackupInfo, state: ClusterState, above: int | None) ->
     )
     if above is None:
         echo_err(
-            "warning: this number follows the clocks of the nodes. If a resource has seen a higher "
-            "token, for example after an earlier restore, restore again with --above TOKEN."
+            "warning: this number follows the clocks of the nodes. "
+            "If a resource has seen this token or a higher one, for example after an earlier restore, "
+            "restore again with --above TOKEN."
         )
     echo_err(
         "Clients of the old cluster may consider a lock theirs until the TTL of their session has passed."
@@ -166,6 +168,8 @@ class _Nodes:
     def choose_founder(self) -> None:
         """Choose the first endpoint that responds; exit if the others are not among its peers."""
         states = self._repeat(self._states)
+        if conflict := several_clusters(states):
+            exit_with(exits.REFUSED, f"{self._verb}: {conflict}; see coterie status")
         self._url, founder = next(iter(states.items()))
         names = {node.id for node in founder.nodes}
         for url, state in states.items():
@@ -213,14 +217,21 @@ class _Nodes:
         client = blocking_client([self._url], 10_000)
         deadline_s = time.monotonic() + self._wait_s
         while True:
-            state = cluster_state(client)
-            late = [n.id for n in state.nodes if not n.connected or (n.applied or 0) < 2 or n.lag]
-            if state.ready and not late:
-                return state
+            try:
+                state = cluster_state(client)
+            except CoterieError:
+                # The exit code of this error would mean that nothing has happened.
+                late = [self._url]
+            else:
+                late = [
+                    n.id for n in state.nodes if not n.connected or (n.applied or 0) < 2 or n.lag
+                ]
+                if state.ready and not late:
+                    return state
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.REFUSED,
-                    f"{self._verb}: the cluster is founded, but {', '.join(late) or state.node} is not "
+                    f"{self._verb}: the cluster is founded, but {', '.join(late) or self._url} is not "
                     "ready yet; do not repeat this command, and see coterie status",
                 )
             time.sleep(POLL_S)

@@ -245,9 +245,9 @@ def _progress(state: ClusterState, node: NodeState) -> str:
         peers = ",".join(f"{one.id}={one.address}" for one in state.nodes if one.id != node.id)
         host = (node.address or "").rpartition(":")[0]
         return (
-            f"{node.id} does not respond at {node.address}; start it there with an empty data folder, "
-            "the secret of the cluster, and the other nodes' settings for access and TLS, "
-            "or see its log:\n  coterie serve "
+            f"{node.id} does not respond at {node.address}, or is refused. If it runs, its log and its "
+            "/readyz show why. Otherwise, start it there with an empty data folder, the secret of the "
+            "cluster, and the other nodes' settings for access and TLS:\n  coterie serve "
             f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
             f"--http {host}:7101 --listen {node.address} --peers {peers}"
         )

@@ -121,11 +121,18 @@ def judge(best: ClusterState | None, failures: dict[str, str]) -> tuple[int, lis
     reasons = [f"{url} does not respond: {why}" for url, why in failures.items()]
     if best is None:
         return UNAVAILABLE, reasons
+    if best.cluster_id is None and best.why_not_ready:
+        return UNAVAILABLE, [f"{best.node} knows no members: {best.why_not_ready}", *reasons]
     if best.leader is None:
         reasons.insert(0, f"no leader, according to {best.node}: writes are not possible")
     for node in best.nodes:
         if node.member == "lost":
-            reasons.append(f"{node.id} has lost its data: run coterie members replace {node.id}")
+            cure = f"run coterie members replace {node.id}"
+            if best.leader is None:
+                cure += (
+                    " when there is a leader; if most voters have lost theirs, run coterie recover"
+                )
+            reasons.append(f"{node.id} has lost its data: {cure}")
             continue
         if node.state not in {"unreachable", "candidate"} and node.connected is not False:
             continue

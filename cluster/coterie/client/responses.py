@@ -117,3 +117,4 @@ class ClusterState(msgspec.Struct, frozen=True):
     cluster_id: str | None = None
     voters: list[str] = []
     failures_tolerated: int | None = None
+    why_not_ready: str | None = None

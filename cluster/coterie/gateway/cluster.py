@@ -366,7 +366,7 @@ ROUTES: tuple[Route, ...] = (
         path="/v1/cluster/members/{name}/update",
         summary="Change the address of a node.",
         body=UpdateMember,
-        codes=("not_supported",),
+        codes=("member_exists", "not_supported"),
         act=update_member,
     ),
     _member(

@@ -46,6 +46,10 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         added = msgspec.structs.replace(request, action="add", name=request.by, by=name)
         return _added(members, added, starts)
     if request.action == "update":
+        for other, known in members.nodes.items():
+            if other != name and known.address == request.address:
+                detail = f'address: "{other}" is at {request.address}; update or remove it first'
+                raise Refused(detail, code="member_exists", status=409, reason={})
         return _with(members, name, msgspec.structs.replace(member, address=request.address))
     if request.action != "promote" and members.voters == (name,):
         raise Refused(

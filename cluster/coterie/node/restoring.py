@@ -29,7 +29,7 @@ from coterie.replication.backups import (
     read_state,
     write_backup,
 )
-from coterie.replication.base import REGULAR
+from coterie.replication.base import MEMBERS, REGULAR
 from coterie.replication.disk import LOCK_NAME
 from coterie.replication.engine import FirstState
 from coterie.replication.identity import Identity
@@ -37,6 +37,7 @@ from coterie.replication.journal import Journal
 from coterie.replication.snapshots import SnapshotStore
 from coterie.wire import batch, snapshot
 from coterie.wire.frames import SnapshotHead
+from coterie.wire.members import decode_members
 
 EPOCH_S: Final = 1_767_225_600
 """2026-01-01. Positions of restored clusters count from here, and stay below 2**53 for 270 years."""
@@ -138,6 +139,7 @@ def first_state(upload: Upload, options: RestoreOptions, *, now_ms: int, level: 
     """
     info, machine = upload.load(options.backup, level)
     deleted = _tokens_to_delete(machine, options.keep_tokens)
+    now_ms += _lead_ms(machine, info.wall_ms)
     renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
     # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
     term = max(info.term + 1, machine.index // INDEXES_PER_S)
@@ -145,6 +147,17 @@ def first_state(upload: Upload, options: RestoreOptions, *, now_ms: int, level: 
     chunks = list(snapshot.encode(machine.dump()))
     # Loaded again, so that this node begins exactly like the others.
     return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), level))
+
+
+def _lead_ms(machine: Machine, backup_ms: int) -> int:
+    """Return how far the tokens were ahead of the clock at the backup, as after a high `above`.
+
+    A restore keeps this lead. Otherwise, all restores of the backup would start at one position.
+    """
+    if backup_ms <= EPOCH_S * 1000:
+        return 0
+    last = max(machine.index, machine.tokens.last)
+    return max(0, (EPOCH_S + last // INDEXES_PER_S + 1) * 1000 - backup_ms)
 
 
 def _tokens_to_delete(machine: Machine, keep: Sequence[str] | None) -> list[str]:
@@ -205,10 +218,17 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
     """Write a backup of the data folder with the newest log, including its last entries.
 
     Raises:
-        FolderUnusable: a folder is in use, or has no data.
+        FolderUnusable: a folder is in use, has no data, or belongs to another cluster than the others.
         JournalCorrupt, SnapshotCorrupt, IdentityMismatch, OSError: a folder is damaged.
     """
-    ends = {folder: SavedFolder(folder).end for folder in folders}
+    ends, clusters = {}, {}
+    for folder in folders:
+        saved = SavedFolder(folder)
+        ends[folder], clusters[saved.cluster_id()] = saved.end, folder
+    clusters.pop(None, None)
+    if len(clusters) > 1:
+        named = " and ".join(map(str, clusters.values()))
+        raise FolderUnusable(f"{named} belong to different clusters; use the folders of one")
     # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
     info, machine = SavedFolder(max(ends, key=ends.__getitem__)).replay()
     write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
@@ -237,6 +257,13 @@ class SavedFolder:
         """Term and position of the last entry."""
         if self.end <= (0, 1):
             raise FolderUnusable(f"{folder}: the node has no data; use the folder of another one")
+
+    def cluster_id(self) -> str | None:
+        """Return the id of its cluster; None if the node had not received the members yet."""
+        latest = self._snapshots.latest
+        logged = (command[1:] for command, _, _ in self._journal if command[:1] == MEMBERS)
+        members = next(logged, b"" if latest is None else latest.members)
+        return decode_members(members).cluster_id if members else None
 
     def replay(self) -> tuple[BackupInfo, Machine]:
         """Load the snapshot, and apply all entries after it."""
