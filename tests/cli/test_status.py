@@ -160,6 +160,29 @@ class TestCommand:
                 )
                 assert (code, out, found in err) == (wanted, "", True), err
 
+    async def test_an_old_copy_that_leads_alone_is_an_error(self) -> None:
+        """It has the id of the cluster, which has replaced its node since."""
+        async with SmallServer() as one, SmallServer() as two:
+            one.cluster = view(cluster_id="c1", ready=True)
+            alone = [node("n0", state="leader")]
+            two.cluster = view("n0", cluster_id="c1", ready=True, leader="n0", nodes=alone)
+            for command, wanted in (("status", 4), ("doctor", 1)):
+                code, out, _ = await finish(
+                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                )
+                assert (code, "two clusters with one id" in out) == (wanted, True), out
+
+    async def test_followers_without_a_connection_are_reported(self) -> None:
+        """Both have moved without `members update`, and dial the leader."""
+        async with SmallServer() as one, SmallServer() as two:
+            nodes = [node("n1", state="leader"), node("n2"), node("n3", connected=False)]
+            one.cluster, two.cluster = view(), view("n2", nodes=nodes)
+            for command in ("status", "doctor"):
+                code, out, _ = await finish(
+                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                )
+                assert (code, "n2 and n3 have no connection" in out) == (1, True), out
+
     async def test_init_reports_the_founding_if_the_founder_fails_after_it(self) -> None:
         """Exit code 4 would mean that nothing has happened."""
         async with SmallServer() as server:

@@ -13,7 +13,14 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from coterie.cli.status import KEEP_ONE_CLUSTER, best_of, judge, role_of, several_clusters
+from coterie.cli.status import (
+    KEEP_ONE_CLUSTER,
+    best_of,
+    judge,
+    missing_connections,
+    role_of,
+    several_clusters,
+)
 from coterie.client.responses import ClusterState
 from coterie.node.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.node.clock import SKEW_MS_MAX, monotonic
@@ -179,7 +186,10 @@ def cluster_health(
     if conflict := several_clusters(states):
         return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
     best = best_of(list(states.values()))
-    findings = []
+    findings = [
+        Finding("cluster", "wrong", reason, "correct the addresses, or the firewall between them")
+        for reason in missing_connections(states)
+    ]
     _, reasons = judge(best, dict(failures))
     for reason in reasons:
         if "diverged" in reason:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -66,8 +67,8 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         best = best_of(list(states.values()))
         verdict, reasons = judge(best, failures)
         behind = [f"{state.node} is not ready" for state in states.values() if state.ready is False]
-        if verdict == HEALTHY and behind:
-            verdict, reasons = DEGRADED, behind
+        if verdict == HEALTHY and (problems := behind or missing_connections(states)):
+            verdict, reasons = DEGRADED, problems
         if conflict := several_clusters(states):
             best, verdict, reasons = None, UNAVAILABLE, [conflict, KEEP_ONE_CLUSTER]
         if verdict == HEALTHY or time.monotonic() >= end_s:
@@ -81,8 +82,40 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
 
 
 def several_clusters(states: Mapping[str, ClusterState]) -> str | None:
-    """Describe which node has which cluster id, if there are several ids."""
-    return conflict_of((f"{state.node} {url}", state.cluster_id) for url, state in states.items())
+    """Describe which node belongs to which cluster, if there are several."""
+    if conflict := conflict_of((f"{s.node} {url}", s.cluster_id) for url, s in states.items()):
+        return conflict
+    # An old copy has the id of its cluster, but leads the members of that time.
+    ready = {url: state for url, state in states.items() if state.ready and state.leader}
+    for (url, one), (other_url, other) in itertools.combinations(ready.items(), 2):
+        if one.leader not in _names(other) and other.leader not in _names(one):
+            return (
+                f"the endpoints belong to two clusters with one id: {url} has the members "
+                f"{', '.join(_names(one))}, and {other_url} has {', '.join(_names(other))}; one was "
+                "started from an old copy of a data folder"
+            )
+    return None
+
+
+def _names(state: ClusterState) -> list[str]:
+    return [node.id for node in state.nodes]
+
+
+def missing_connections(states: Mapping[str, ClusterState]) -> list[str]:
+    """Describe the pairs of members that both reach the leader, but not each other."""
+    best = best_of(list(states.values()))
+    reached = {node.id for node in best.nodes if node.connected} if best else set()
+    pairs = {
+        tuple(sorted((state.node, node.id)))
+        for state in states.values()
+        for node in state.nodes
+        if node.connected is False and {state.node, node.id} <= reached
+    }
+    return [
+        f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
+        "their addresses with coterie members, and run coterie members update after a move"
+        for one, other in sorted(pairs)
+    ]
 
 
 def best_of(states: list[ClusterState]) -> ClusterState | None:
