@@ -20,6 +20,9 @@ SECRET = b"the secret of this cluster"
 OWN = {"GET /v1/whoami"}
 """Every client may do this."""
 
+FOUNDING = {"POST /v1/cluster/init", "POST /v1/cluster/upload"}
+"""They succeed only at empty nodes, so their examples are refusals."""
+
 LISTS = {
     f"{route.method} {route.path}"
     for route in NATIVE_ROUTES
@@ -103,7 +106,7 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
     for original in EXAMPLES:
         example = original.filled(kept)
         call, body = example.call.replace(" ", "%20").replace("%20", " ", 1), example.body
-        if example.status < 300 and example.target.startswith("/v1/"):
+        if (example.status < 300 or call in FOUNDING) and example.target.startswith("/v1/"):
             route = example.route(router)
             assert route is not None
             requests = [(call, body)]

@@ -152,7 +152,8 @@ def test_every_route_has_an_example(document: Any) -> None:
         for method, path, operation in operations(document)
         if not any(one["status"] < 400 for one in operation["x-examples"])
     ]
-    assert not without
+    # The examples run against a cluster, and these succeed only at empty nodes.
+    assert without == ["POST /v1/cluster/init", "POST /v1/cluster/upload"]
     assert Counter(request.key for request in EXAMPLES).most_common(1)[0][1] == 1
     router = Router((route.method, route.path, route) for route in ROUTES)
     assert all(request.route(router) for request in EXAMPLES)

@@ -185,7 +185,7 @@ class TokensUndecided(KnownRefusal):
 
 
 class MemberExists(KnownRefusal):
-    """Another node has this name."""
+    """Another node has this name or address."""
 
     code = "member_exists"
 
