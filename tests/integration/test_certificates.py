@@ -68,6 +68,7 @@ async def running(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cer
     with contextlib.ExitStack() as claims:
         ports = claimed_ports(2 * len(NAMES), claims)
         async with Certified(tmp_path_factory.mktemp("certificates"), ports) as cluster:
+            await cluster.found()
             yield cluster
 
 

@@ -111,6 +111,7 @@ async def test_a_leader_with_a_slow_disk_hands_over(tmp_path: Path) -> None:
         pytest.skip("no C compiler")
     with contextlib.ExitStack() as claims:
         async with SlowDisks(tmp_path, claimed_ports(2 * len(NAMES), claims), shim) as cluster:
+            await cluster.found()
             slow = await cluster.leader()
             before = len(cluster.lines[slow])
             cluster.disks[slow].slow_syncs(80)

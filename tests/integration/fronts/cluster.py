@@ -56,6 +56,7 @@ async def started(folder: Path) -> AsyncIterator[FrontCluster]:
         cluster = FrontCluster(folder, ports)
         try:
             async with cluster:
+                await cluster.found()
                 yield cluster
         finally:
             # Journals preallocate space, which would fill a small disk.
