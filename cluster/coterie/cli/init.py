@@ -213,9 +213,9 @@ class _Nodes:
         self._repeat(lambda: client.call(Request("POST", "/v1/cluster/init", body)))
 
     def until_ready(self) -> ClusterState:
-        """Wait until all nodes have the log."""
+        """Wait until all nodes have the log; return the first state of the ready cluster."""
         client = blocking_client([self._url], 10_000)
-        deadline_s = time.monotonic() + self._wait_s
+        deadline_s, first = time.monotonic() + self._wait_s, None
         while True:
             try:
                 state = cluster_state(client)
@@ -223,11 +223,12 @@ class _Nodes:
                 # The exit code of this error would mean that nothing has happened.
                 late = [self._url]
             else:
-                late = [
-                    n.id for n in state.nodes if not n.connected or (n.applied or 0) < 2 or n.lag
-                ]
-                if state.ready and not late:
-                    return state
+                # A fixed position: with clients at work, some node always lags.
+                first = first or (state if state.ready else None)
+                wanted = max(2, (first or state).commit)
+                late = [n.id for n in state.nodes if not n.connected or (n.applied or 0) < wanted]
+                if first and state.ready and not late:
+                    return first
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.REFUSED,
