@@ -32,7 +32,14 @@ from coterie.api.locks import AcquireLock
 from coterie.api.sessions import OpenSession
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from coterie.node.restoring import SavedState, write_folders
+from coterie.replication.base import NO_OP
+from coterie.replication.disk import OsDisk
+from coterie.replication.identity import Identity
+from coterie.replication.journal import Journal
+from coterie.replication.snapshots import SnapshotStore
+from coterie.wire import snapshot
+from coterie.wire.frames import SnapshotHead
+from coterie.wire.members import Member, Members, encode_members
 
 ACQUIRES_PER_S = 50
 RENEWALS_PER_REQUEST = 100
@@ -58,7 +65,7 @@ class LargeCluster(Coterie):
         return self.log(number).read_text().count(event)
 
 
-def write_state(folders: dict[str, Path], size: int) -> list[str]:
+def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]:
     """Write the data folders, and return the sessions. The first tenth has a short TTL."""
     gc.disable()
     machine = Machine(level=LEVEL)
@@ -77,8 +84,24 @@ def write_state(folders: dict[str, Path], size: int) -> list[str]:
     sessions = [session.id for session in machine.sessions]
     apply(AcquireLock(session, f"held/{n}") for n, session in enumerate(sessions))
     machine.requests.origins.clear()
-    write_folders(SavedState("bench", "", 1, 0, machine), folders, "bench", {})
+    members = Members("bench", {node: Member(at, node) for node, at in addresses.items()})
+    for node in addresses:
+        write_folder(folder / node, machine, members)
     return sessions
+
+
+def write_folder(folder: Path, machine: Machine, members: Members) -> None:
+    """Write the data folder of the node with its name. A restore would close the sessions."""
+    folder.mkdir()
+    disk = OsDisk(folder)
+    identity = Identity.open(disk, cluster="bench", node=folder.name, fresh_unique=folder.name)
+    head = SnapshotHead(machine.index, 1, level=machine.level, members=encode_members(members))
+    SnapshotStore(disk).write(head, snapshot.encode(machine.dump()))
+    journal = Journal.open(disk, on_used=identity.learn_segment)
+    journal.setCurrentTerm(1, None)
+    journal.add(NO_OP, machine.index, 1)
+    journal.sync()
+    disk.close()
 
 
 class Run:
@@ -269,9 +292,9 @@ def main(size: int, renewals: int, folder: str | None) -> None:
     """Build the state, start the nodes, and print the results."""
     with tempfile.TemporaryDirectory(dir=folder) as temporary:
         cluster = LargeCluster(Path(temporary), random.Random())
-        folders = {f"n{node}": cluster.folder / f"n{node}" for node in range(cluster.nodes)}
+        addresses = {f"n{n}": f"127.0.0.1:{port}" for n, port in enumerate(cluster.peer_ports)}
         with ProcessPoolExecutor(1) as pool:
-            sessions = pool.submit(write_state, folders, size).result()
+            sessions = pool.submit(write_state, cluster.folder, addresses, size).result()
         click.echo("the state is written; starting the nodes", err=True)
         gc.disable()  # Pauses of this process would count as those of the cluster.
         for node in range(cluster.nodes):

@@ -47,6 +47,7 @@ BEYOND_SCHEMAS = re.compile(
     "|is not the path of an object; use|is not a path of objects; write"
     "|is null; expected text|is not base64 with padding|base64: is not text"  # payloads have no schema
     "|requires an error: only a failed attempt can be the last one|cannot be used together with delay"
+    "|is missing, and required with above and keep_tokens"
     "|schedule: .* is not a duration"  # too many digits
 )
 
@@ -111,7 +112,9 @@ def before_call(_: Any, case: Any, __: Any) -> None:
         case.body = {"name": "n9", "address": "192.0.2.1:7201", "voter": False}
     elif case.operation.path.startswith("/v1/cluster/members/"):
         case.path_parameters = {"name": "n9"}
-        if case.body:
+        if case.operation.path.endswith("/update"):
+            case.body = {"address": "192.0.2.2:7201"}
+        elif case.body:
             case.body = {}
 
 
