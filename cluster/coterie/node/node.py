@@ -250,7 +250,7 @@ class Node:
         admission.on_change = self._follow_peers
         self._follow_peers()
         if self.engine.members is None:
-            logger.warning(self._founding.advice(now))
+            logger.info(self._founding.advice(now))
 
     # ---- requests from the gateway
 
