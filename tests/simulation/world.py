@@ -202,6 +202,7 @@ class Host:
             False  # it may belong to a second cluster, so clients and checks leave it alone
         )
         self.admission: Admission | None = None  # of the process
+        self.greeted: set[str] = set()  # identities that have completed a handshake with this disk
         self.copy: OldCopy | None = None  # of its disk
         self.boot = 0  # number of starts, including failed ones
         self.origin_boot = 0  # counted by the node itself
@@ -383,6 +384,7 @@ class Host:
         assert self.subject is None
         self.identity = f"unique-{self.name}-{self.boot}"
         self.may_found = self.is_apart = False
+        self.greeted.clear()
         self.disk = SimDisk(self.world.lots(f"disk {self.identity}"))
         self.disk.on_sync = self._on_sync
         self.copy = self.flipped = None
@@ -906,6 +908,14 @@ class World:
 
     def deliver(self, source: str, target: str, hello: PeerHello | None, frame: bytes) -> None:
         """Deliver a message."""
+        if (
+            hello is not None
+            and hello.cluster_id not in ("", self.cluster_id)
+            and hello.identity not in self.hosts[target].greeted
+        ):
+            # Late datagrams outlive the disk that they were sent to. A real node gets frames only after a
+            # handshake, so one from a second cluster cannot make the next disk join it.
+            return
         self.trace.mark(self.now_us, frame)
         self.hosts[target].post("frame", hello or source, frame)
 
@@ -946,6 +956,8 @@ class World:
             if dialler.session is not None and listener.session is not None:
                 if len({here.admission.cluster_id, there.admission.cluster_id} - {""}) > 1:
                     self.complain("one cluster", f"{source} and {target} connect two clusters")
+                here.greeted.add(there.identity)
+                there.greeted.add(here.identity)
                 return {source: dialler.session, target: listener.session}
         return None
 
