@@ -200,7 +200,10 @@ class Cluster(LocalCluster):
         file = self.folder / f"{name}.toml"
         table = tomllib.loads(file.read_text(encoding="utf-8")) | self._extra | settings
         for (source, target), link in self.links.items():
-            if source == name:
+            if source == name and table.get("bootstrap") and self.sources.get(name):
+                # Release 0.2.0 has no connect_to.
+                table["peers"][target] = str(Address(*link.address))
+            elif source == name:
                 proxies = table.setdefault("connect_to", {})
                 proxies.setdefault(str(self.members[target].listen), str(Address(*link.address)))
         file.write_text(as_toml(table), encoding="utf-8")

@@ -72,7 +72,8 @@ async def test_a_snapshot_arrives_during_an_upgrade(
 ) -> None:
     """A leader of 0.2.0 still repeats chunks after a timeout, so it needs a faster link."""
     old, folder = install_last(tmp_path / "old"), tmp_path / "cluster"
-    async with started(folder, server=toxiproxy, source=old, snapshot_bytes=10 * MB) as cluster:
+    settings = {"snapshot_bytes": 10 * MB, "bootstrap": True}
+    async with started(folder, server=toxiproxy, source=old, **settings) as cluster:
         for name in upgraded:
             await cluster.swap(name, None)
         await catch_up(cluster, "n3", size_mb=10, mbit_per_s=mbit_per_s)

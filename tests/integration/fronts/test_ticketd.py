@@ -82,8 +82,14 @@ async def test_sessions_expire_periodically(cluster: FrontCluster) -> None:
     """With their locks and tickets, on all nodes."""
     async with fronts(cluster) as nodes:
         one, two, three = (nodes[name] for name in NAMES)
-        id = await one.open("dies", 50)
-        assert await two.good("POST", f"/locks/swept?sessid={id}") is True
+
+        async def holder() -> str | None:
+            """On a busy machine, the session may end before it has the lock."""
+            id = await one.open("dies", 200)
+            status, _ = await two.call("POST", f"/locks/swept?sessid={id}")
+            return id if status == 200 else None
+
+        id = await until(holder, "a session that has the lock")
         other = await three.open("lives")
 
         async def locked() -> bool:
