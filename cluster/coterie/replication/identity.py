@@ -18,6 +18,7 @@ import msgspec
 
 from coterie.replication import copies
 from coterie.replication.disk import Disk
+from coterie.replication.snapshots import remove_unfinished
 from coterie.wire.frames import Acknowledged, Position
 
 _FORMAT = 2
@@ -94,9 +95,7 @@ class Identity:
         else:
             stored = _Stored(cluster, node, fresh_unique, 0, format=_FORMAT)
         # Before the first write, because an unfinished snapshot may have filled the disk.
-        for name in names:
-            if name.startswith("snapshot-") and name.endswith(".tmp"):
-                disk.unlink(name)
+        remove_unfinished(disk)
         stored.boot += 1
         stored.history.append(f"{stored.boot:010}-{(start or fresh_unique)[:8]}")
         del stored.history[: -copies.HISTORY_MAX]

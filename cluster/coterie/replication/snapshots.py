@@ -103,10 +103,9 @@ class SnapshotStore:
         self._latest: SnapshotHead | None = None
         self._receiving: SnapshotReceiver | None = None
         found: list[tuple[int, int, str]] = []
+        remove_unfinished(disk)
         for name in disk.names():
-            if name.startswith("snapshot-") and name.endswith(".tmp"):
-                disk.unlink(name)
-            elif match := _NAME.fullmatch(name):
+            if match := _NAME.fullmatch(name):
                 found.append((int(match[1]), int(match[2]), name))
         if not found:
             return
@@ -564,6 +563,13 @@ def _adopt(store: SnapshotStore, prepared: SnapshotHead) -> SnapshotHead:
         return store.adopt(prepared)
     except SnapshotRefused as error:
         raise DumpFailed(str(error)) from error
+
+
+def remove_unfinished(disk: Disk) -> None:
+    """Remove the temporary files of snapshots that an earlier process did not finish."""
+    for name in disk.names():
+        if name.startswith("snapshot-") and name.endswith(".tmp"):
+            disk.unlink(name)
 
 
 def _dump_name(head: SnapshotHead) -> str:
