@@ -319,19 +319,17 @@ class MembersAdmin:
             # The next leader may take it back, so no response may rely on it.
             on_done("change_running")
             return
-        response = MembersResponse(request.id, None)
         try:
             after = change(before, request, self._starts())
         except Refused as error:
-            after, response = (
-                before,
-                MembersResponse(request.id, error.code, error.detail, error.status),
-            )
-        if after != before and not self._is_replaced(before, request):
-            engine.change_members(after, on_done)
+            response = MembersResponse(request.id, error.code, error.detail, error.status)
         else:
-            # This is a read of the members: another node may be the leader by now.
-            engine.read_index(lambda at: on_done("not_leader") if at is None else respond(response))
+            if after != before and not self._is_replaced(before, request):
+                engine.change_members(after, on_done)
+                return
+            response = MembersResponse(request.id, None)
+        # This is a read of the members: another node may be the leader by now.
+        engine.read_index(lambda at: on_done("not_leader") if at is None else respond(response))
 
     def _is_replaced(self, members: Members, request: MembersRequest) -> bool:
         """Return whether the node has its new data folder. A repeated request must not reject it, too."""
