@@ -299,7 +299,7 @@ class Testbed(LocalCluster):
             self.clocks[name].prepare()
 
     def configure(self, name: str, settings: Mapping[str, object]) -> dict[str, object]:
-        """Change settings of a node for its next start, and return the previous values. None is no value."""
+        """Change settings of a node for its next start, and return the previous values. None removes one."""
         file = self._settings_file(name)
         before = tomllib.loads(file.read_text(encoding="utf-8"))
         after = {key: value for key, value in {**before, **settings}.items() if value is not None}

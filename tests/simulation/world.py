@@ -411,7 +411,7 @@ class Host:
         )
 
     def shake_hands(self, side: Dialler | Listener, data: bytes) -> bytes:
-        """Run a step of the handshake, and return what it sends."""
+        """Run a step of the handshake, and return the bytes to send."""
         try:
             return side.receive(data)
         except HandshakeRefused as refused:

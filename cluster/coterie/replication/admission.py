@@ -74,7 +74,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
         identity: random id of the data folder; empty for a probe that only tests the connection.
         start: id of this start. history: those of the latest starts of the data folder.
         least, most: feature levels that the node can read.
-        began: see `Identity.began`. acknowledged: what it has seen of the other side.
+        began: see `Identity.began`. acknowledged: the known positions of the other side.
         committed: see `Admission`. revision: see `REVISION`.
     """
 
@@ -154,7 +154,7 @@ class Admission:
     # ---- connections
 
     def hello(self, peer: str) -> PeerHello:
-        """Return what this node says of itself to a peer now."""
+        """Return the current hello of this node for a peer."""
         identity, (least, most), theirs = self.identity, self.levels, self._identity_of(peer)
         return PeerHello(
             cluster=identity.cluster,
@@ -194,7 +194,7 @@ class Admission:
         """Return why a connection is not allowed, or no longer; None if it is.
 
         Args:
-            own: what this node has said on it, if it has.
+            own: the hello of this node on it; None if it was not sent yet.
         """
         name = peer.node
         if peer.cluster != self.identity.cluster:
@@ -297,7 +297,7 @@ class Admission:
 
         A node that was down may not know how far a node has come whose data folder is set back. A new
         data folder knows nothing, and learns from the leader before it stores anything itself: it could take
-        an old copy for the right one, and tell the others.
+        an old copy for the right one, and spread this error.
 
         Args:
             position: of this node.

@@ -257,7 +257,7 @@ class SnapshotTransfer:
     """Progress of sending a snapshot file to one follower, with a window of unconfirmed bytes.
 
     A chunk is sent again only if the follower has responded to a later heartbeat without confirming
-    it. A timer cannot tell a lost chunk from a slow link, and copies would make the link slower.
+    it. To a timer, a slow link looks like a lost chunk, and copies would make the link slower.
 
     Attributes:
         asked: the offset in the latest response of the follower.

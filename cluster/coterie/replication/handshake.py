@@ -70,7 +70,7 @@ class HandshakeRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class PeerSession:
-    """The result of a handshake: what the authenticated peer and this node said, and the key of each
+    """The result of a handshake: the hellos of the authenticated peer and of this node, and the key of each
     direction.
     """
 
