@@ -274,6 +274,20 @@ async def test_a_copy_of_a_running_node_is_refused(cluster: Cluster, witness: st
     assert await next_token(cluster, name) > token
 
 
+async def test_a_copy_of_the_only_voter_stops_after_its_replacement(empty: Cluster) -> None:
+    """It has no `peers` and is a majority by itself, and no member has its address any more."""
+    for name in NAMES:
+        empty.configure(name, peers={})
+    await empty.start()
+    await empty.succeeds("init", at=["n1"])
+    copy = copy_of_running(empty, "n1")
+    await add(empty, "n2")
+    listen = str(empty.members["n3"].listen)
+    await empty.succeeds("members", "replace", "n1", "--by", "n3", listen, at=["n2"])
+    await put_back(empty, "n1", copy)
+    assert await empty.ended("n1") == OLD_COPY
+
+
 async def test_a_copy_that_meets_no_witness_is_not_detected(cluster: Cluster) -> None:
     """A known limit: it forms a majority with a node that was down, and acknowledged writes are lost."""
     leader, (name, away) = await cluster.roles()

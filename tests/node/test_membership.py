@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from coterie.errors import Refused
-from coterie.node.membership import change, next_steps
+from coterie.node.membership import FORMER_MAX, change, next_steps
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Member, Members
 
@@ -67,6 +67,16 @@ def test_the_only_voter_stays(action: str) -> None:
     alone = Members("id", {"n1": Member("n1:1", "disk"), "n2": Member("n2:1", "x", is_voter=False)})
     with pytest.raises(Refused, match="only voter"):
         changed(alone, action, "n1")
+
+
+def test_only_the_latest_former_places_are_kept() -> None:
+    """A repeated request changes nothing."""
+    members = THREE
+    for port in range(2, 21):
+        members = changed(members, "update", "n3", address=f"n3:{port}")
+    assert changed(members, "update", "n3", address="n3:20") == members
+    addresses = [place.address for place in members.former]
+    assert addresses == [f"n3:{port}" for port in range(20 - FORMER_MAX, 20)]
 
 
 def test_a_node_does_not_get_the_address_of_another_one() -> None:

@@ -22,6 +22,7 @@ from typing import Any
 
 import pytest
 import trustme
+from msgspec.structs import replace
 
 from coterie.replication import transport as transport_module
 from coterie.replication.admission import PeerHello
@@ -32,6 +33,7 @@ from coterie.replication.transport import (
     Transport,
     TransportTimeouts,
 )
+from coterie.wire.members import FormerPlace
 from tests.polling import until
 from tests.replication.introductions import SECRET, admission, members_of
 
@@ -954,3 +956,23 @@ async def test_a_plain_dial_to_a_tls_port_is_refused() -> None:
         stranger.writer.write(b"coterie\x01\x00\x22\x00\x02" + bytes(32))
         assert await stranger.is_closed()
         await until(lambda: node.transport.strangers.refused == 1)
+
+
+@pytest.mark.parametrize("user", ["n2", "n1", "n9"])
+async def test_a_probe_of_a_former_address_leaves_no_trace(
+    user: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An empty node uses one address now, and could not found a cluster in contact with a member."""
+    met: list[PeerHello] = []
+    with bound() as unused, caplog.at_level(logging.INFO, "coterie"):
+        used = bound()
+        places = [FormerPlace("n2", f"127.0.0.1:{address(at)[1]}", "old") for at in (unused, used)]
+        member, empty = Node("n1", bound(), {}, pace=HASTY), Node(user, used, {}, pace=HASTY)
+        member.admission.members = replace(members_of("n1"), former=tuple(places))
+        meet = empty.admission.meet
+        empty.admission.meet = lambda peer: (meet(peer), met.append(peer))  # type: ignore[method-assign,assignment]
+        async with running(empty, member):
+            await until(lambda: len(met) >= 3)
+    assert (caplog.messages, empty.admission.contact) == ([], None)
+    for node in (member, empty):
+        assert (node.events, node.transport.stats, node.admission.refused_by) == ([], {}, {})

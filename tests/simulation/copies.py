@@ -43,14 +43,16 @@ class OldCopy:
         if is_more and receiver.admission.identity.knows_starts:
             self._witnesses.add((receiver.name, receiver.boot))
 
-    def met(self, host: Host, other: Host) -> None:
+    def met(self, host: Host, other: Host, *, has_dialled: bool) -> None:
         """Check after a handshake that the copy stops for good if the other node is a witness."""
         if (other.name, other.boot) not in self._witnesses:
             return
         if host.admission is None or other.admission is None or other.admission.members is None:
             return
-        member = other.admission.members.nodes.get(host.name)
-        if member is None or member.identity != host.identity:
+        members = other.admission.members
+        # A node that dials expects the present folder of a member.
+        known = [*members.nodes.values(), *(members.former if has_dialled else ())]
+        if all(one.identity != host.identity for one in known):
             return
         try:
             host.admission.identity.check_not_a_copy()

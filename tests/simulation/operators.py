@@ -274,7 +274,10 @@ def wipe(world: World, rng: random.Random) -> Nemesis:
 
 
 def set_back(world: World, rng: random.Random) -> Nemesis:
-    """Take a snapshot of the volume of a running voter, put it back later, and then replace the node."""
+    """Take a snapshot of the volume of a running voter, put it back later, and then replace the node.
+
+    Sometimes the copy is started only when the members no longer name its folder.
+    """
     host = _voter_to_lose(world, rng)
     if host is None or host.replica is None:
         return
@@ -290,6 +293,9 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
     elif host.copy is not None:
         host.stop()
         host.set_back()
+        if rng.random() < 0.3:
+            _ask_for(world, rng, "replace", host.name)
+            yield rng.randrange(SECOND)
         host.start()
         yield rng.randrange(SECOND, 2 * SECOND)
         yield from _replace(world, rng, host)

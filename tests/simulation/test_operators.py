@@ -398,3 +398,86 @@ def test_a_copy_is_not_detected_if_no_witness_is_reachable() -> None:
     site["n1"].is_apart = True
     site.start("n1")
     site.until(lambda: not site["n2"].is_up)
+
+
+def grown_from_one() -> Site:
+    """Return three voters. n1 has no `peers`, and a copy from the time when it was the only one."""
+    site = founded(1)
+    site["n1"].copy = OldCopy(site["n1"])
+    site.add("n2")
+    site.add("n3")
+    site.put("n1")
+    site.lead("n2")
+    return site
+
+
+def stops_without_leading(site: Site, name: str) -> bool:
+    """Start the copy of a node, and return whether it stops before it is elected."""
+    site.stop(name)
+    site[name].set_back()
+    site.start(name)
+    engine = site.node(name).engine
+    site.until(lambda: engine.is_leader or not site[name].is_up)
+    return not engine.is_leader
+
+
+@pytest.mark.parametrize("delay_s", [0.0, 0.5, 0.7])
+def test_a_copy_of_the_only_voter_waits_for_the_members(delay_s: float) -> None:
+    """They find it at their next attempt to connect, which may be after an election timeout."""
+    site = grown_from_one()
+    site.cut(("n1",), ("n2", "n3"))
+    site.after(int(delay_s * SECOND), site.network.mend_all)
+    assert stops_without_leading(site, "n1")
+
+
+def test_the_only_voter_does_not_wait_after_init() -> None:
+    site = Site(1)
+    site.node("n1").engine.settings = replace(site.node("n1").engine.settings, listen_first=60.0)
+    assert site.init() is None
+    site.until(site.serving)
+
+
+@pytest.mark.parametrize("action", ["remove", "replace", "update"])
+def test_a_copy_of_the_only_voter_is_found_at_its_former_address(action: str) -> None:
+    """No member dials this folder there any more, and all of them were restarted since."""
+    site = grown_from_one()
+    site.stop("n1")
+    address = "elsewhere:7201" if action == "update" else ""
+    assert site.change("n2", action, "n1", address=address) is None
+    site.run(1.0)
+    site.stop("n2", "n3")
+    site["n2"].named_peers = site["n3"].named_peers = {}
+    site.start("n2", "n3")
+    site.until(site.serving)
+    assert stops_without_leading(site, "n1")
+
+
+def test_a_copy_of_a_removed_node_stops_when_it_reaches_a_member() -> None:
+    site = grown_from_one()
+    assert site.change("n2", "remove", "n1") is None
+    site["n1"].address, site["n1"].named_peers = "elsewhere:7201", {"n3": site["n3"].address}
+    assert stops_without_leading(site, "n1")
+
+
+def test_a_copy_of_the_only_voter_leads_at_an_unknown_address() -> None:
+    """This case cannot be survived, and the manual names it: no member and no peer connects them."""
+    site = grown_from_one()
+    site["n1"].address = "elsewhere:7201"
+    assert not stops_without_leading(site, "n1")
+
+
+def test_the_address_of_a_removed_node_is_free() -> None:
+    """Neither its own folder nor a new cluster there is disturbed."""
+    site = grown_from_one()
+    assert site.change("n2", "remove", "n1") is None
+    site.stop("n1")
+    site.start("n1")
+    site.run(3.0)
+    assert "removed" in site.why_not_ready("n1")
+    site.empty("n1")
+    site["n1"].is_apart, site["n1"].replica = True, None
+    site.run(3.0)
+    assert site.init() is None
+    site.run(3.0)
+    assert site.node("n1").status().ready
+    assert [node.id for node in site.node("n2").status().nodes] == ["n2", "n3"]

@@ -22,7 +22,7 @@ from coterie.machine.events import EventLog
 from coterie.node.pending import RequestAnswered, RequestFailed
 from coterie.replication.admission import Admission, PeerHello
 from coterie.replication.base import MEMBERS
-from coterie.replication.dialling import Addresses
+from coterie.replication.dialling import Addresses, places_to_probe
 from coterie.replication.disk import DiskFailed
 from coterie.replication.engine import EngineSettings
 from coterie.replication.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
@@ -32,7 +32,7 @@ from coterie.wire.members import Members, decode_members
 from tests.simulation.copies import OldCopy
 from tests.simulation.disk import SimDisk, Stopped
 from tests.simulation.invariants import RaftInvariants, Replica, Violation
-from tests.simulation.network import MS, SECOND, Connection, Network
+from tests.simulation.network import MS, REDIAL_US, SECOND, Connection, Network
 from tests.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
@@ -349,7 +349,20 @@ class Host:
                 return
         world.observe(self)
         world.network.node_up(self.name)
+        world.spawn(self._keep_probing(self.admission), lane=self.lane)
         self.wake(world.now_us + self._cost_us)
+
+    def _keep_probing(self, admission: Admission | None) -> Generator[int, None, None]:
+        """Do what the transport does: look for old copies at the former places of members."""
+        world, rng = self.world, self.world.lots(f"probes {self.name} {self.boot}")
+        yield rng.randrange(REDIAL_US // 2, REDIAL_US)
+        while admission is not None and admission is self.admission:
+            for place in () if self.is_paused else places_to_probe(self.name, admission.members):
+                for there in world.up():
+                    is_cut = there is self or world.network.is_cut(self.name, there.name)
+                    if there.address == place.address and not is_cut:
+                        world.shake_hands(self, admission.probe(place), there, place.name)
+            yield rng.randrange(REDIAL_US // 2, REDIAL_US)
 
     def _check_flipped(self) -> None:
         """Check that a node that starts with a flipped bit has not lost acknowledged entries.
@@ -945,14 +958,10 @@ class World:
                 break
             if there is not here and self.network.is_cut(source, there.name):
                 continue
-            dialler = Dialler(here.admission, target, bytes(NONCE_BYTES))
-            listener = Listener(there.admission, bytes(NONCE_BYTES))
-            data = dialler.hello()
-            for host, side in ((there, listener), (here, dialler)) * 2:
-                data = data and host.shake_hands(side, data)
+            dialler, listener = self.shake_hands(here, here.admission, there, target)
             for one, other in ((here, there), (there, here)):
                 if one.copy is not None and one.is_copy and there.name == target:
-                    one.copy.met(one, other)
+                    one.copy.met(one, other, has_dialled=one is here)
             if dialler.session is not None and listener.session is not None:
                 if len({here.admission.cluster_id, there.admission.cluster_id} - {""}) > 1:
                     self.complain("one cluster", f"{source} and {target} connect two clusters")
@@ -960,6 +969,18 @@ class World:
                 there.greeted.add(here.identity)
                 return {source: dialler.session, target: listener.session}
         return None
+
+    def shake_hands(
+        self, here: Host, admission: Admission, there: Host, target: str
+    ) -> tuple[Dialler, Listener]:
+        """Run the real handshake between two processes, and return its two sides."""
+        assert there.admission is not None
+        dialler = Dialler(admission, target, bytes(NONCE_BYTES))
+        listener = Listener(there.admission, bytes(NONCE_BYTES))
+        data = dialler.hello()
+        for host, side in ((there, listener), (here, dialler)) * 2:
+            data = data and host.shake_hands(side, data)
+        return dialler, listener
 
     def _listeners(self, host: Host, target: str) -> list[Host]:
         return [

@@ -34,8 +34,7 @@ if TYPE_CHECKING:
 
 EPILOG = """
 The command accepts the settings of "coterie serve", as options, environment variables or a file, and
-checks this machine and its peers. Without settings, it only checks the cluster at --endpoints. Peers
-log a connection without an identity.
+checks this machine and its peers. Without settings, it only checks the cluster at --endpoints.
 
 \b
 Examples:

@@ -15,32 +15,10 @@ import ssl
 from coterie.cli.checks import Finding
 from coterie.node.certificates import Certificates
 from coterie.node.config import Address, Config, reason_of
-from coterie.replication.admission import Admission, PeerHello, Reason
+from coterie.replication.admission import Probe, Reason
 from coterie.replication.handshake import NONCE_BYTES, Dialler, HandshakeRefused
 
 TIMEOUT_S = 3.0
-
-
-class _Anonymous(Admission):
-    """A node without a data folder, and so without an identity."""
-
-    def __init__(self, config: Config) -> None:
-        self.secrets = (config.secret[0].encode(),)
-        self._config = config
-        self.refused_by = {}
-
-    def hello(self, peer: str) -> PeerHello:
-        """See `Admission`."""
-        return PeerHello(
-            cluster=self._config.cluster, node=self._config.node, identity="", start=""
-        )
-
-    def meet(self, peer: PeerHello) -> None:
-        """Learn nothing."""
-
-    def admit(self, peer: PeerHello, own: PeerHello | None = None) -> None:
-        """Accept the peer."""
-
 
 _CURES = {
     Reason.SECRET: "use the same secret on both nodes (secret_file, COTERIE_SECRET)",
@@ -59,7 +37,8 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
     """
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            dialler = Dialler(_Anonymous(config), peer, secrets.token_bytes(NONCE_BYTES))
+            anonymous = Probe(config.cluster, config.node, [config.secret[0].encode()], {})
+            dialler = Dialler(anonymous, peer, secrets.token_bytes(NONCE_BYTES))
             if await _handshake(dialler, config, peer, address):
                 return Finding(f"peer {peer}", "ok", f"{address} accepts this node")
         found = f"{address} closed the connection"
@@ -90,14 +69,13 @@ async def _handshake(dialler: Dialler, config: Config, peer: str, address: Addre
     has_proved = False
     try:
         writer.write(dialler.hello())
-        while dialler.session is None:
+        while True:
             data = await reader.read(1024)
             if not data:
                 return False
             proof = dialler.receive(data)
             has_proved = has_proved or bool(proof)
             writer.write(proof)
-        return True
     except HandshakeRefused as refusal:
         # The identity is checked last, after our proof that we know the secret.
         if refusal.reason is Reason.MALFORMED and has_proved:

@@ -18,10 +18,13 @@ from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.replication.admission import Admission, Reason
 from coterie.replication.engine import Engine
 from coterie.wire.frames import MembersRequest, MembersResponse, PeerMessage
-from coterie.wire.members import Member, Members
+from coterie.wire.members import FormerPlace, Member, Members
 
 REMOVED_MAX = 100
 """Number of removed nodes that are remembered, to refuse them."""
+
+FORMER_MAX = 8
+"""Number of former addresses at which the nodes look for old copies."""
 
 _STARTS_UNSEEN_MAX = 1_000
 """A node may have started this often without a request that reached the log."""
@@ -50,7 +53,10 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
             if other != name and known.address == request.address:
                 detail = f'address: "{other}" is at {request.address}; update or remove it first'
                 raise Refused(detail, code="member_exists", status=409, reason={})
-        return _with(members, name, msgspec.structs.replace(member, address=request.address))
+        if member.address == request.address:
+            return members
+        moved = msgspec.structs.replace(member, address=request.address)
+        return _with(_left(members, name), name, moved)
     if request.action != "promote" and members.voters == (name,):
         raise Refused(
             f'"{name}" is the only voter; add another node first',
@@ -128,7 +134,17 @@ def _without(members: Members, name: str) -> Members:
     removed = members.removed
     if identity := members.nodes[name].identity:
         removed = (*removed, identity)[-REMOVED_MAX:]
-    return msgspec.structs.replace(members, nodes=nodes, removed=removed)
+    return msgspec.structs.replace(_left(members, name), nodes=nodes, removed=removed)
+
+
+def _left(members: Members, name: str) -> Members:
+    """Remember the address that a member leaves."""
+    member = members.nodes[name]
+    if not member.identity:
+        return members
+    place = FormerPlace(name, member.address, member.identity)
+    former = (*(other for other in members.former if other != place), place)
+    return msgspec.structs.replace(members, former=former[-FORMER_MAX:])
 
 
 def _not_found(name: str, members: Members) -> Refused:

@@ -25,7 +25,7 @@ from coterie.wire.frames import (
     Status,
     VoteResponse,
 )
-from coterie.wire.members import Members
+from coterie.wire.members import FormerPlace, Members
 
 FIELD_BYTES_MAX = 128
 """Maximum length of a cluster name, node name or identity in UTF-8."""
@@ -71,7 +71,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         cluster: name of the cluster in the settings.
         cluster_id: random id of the cluster; empty for a node that belongs to none yet.
-        identity: random id of the data folder; empty for a probe that only tests the connection.
+        identity: random id of the data folder; empty for a `Probe`.
         start: id of this start. history: those of the latest starts of the data folder.
         least, most: feature levels that the node can read.
         began: see `Identity.began`. acknowledged: the known positions of the other side.
@@ -153,9 +153,14 @@ class Admission:
 
     # ---- connections
 
-    def hello(self, peer: str) -> PeerHello:
-        """Return the current hello of this node for a peer."""
-        identity, (least, most), theirs = self.identity, self.levels, self._identity_of(peer)
+    def hello(self, peer: str, folder: str = "") -> PeerHello:
+        """Return the current hello of this node for a peer.
+
+        Args:
+            folder: identity of the peer's data folder; default: the one that the members name.
+        """
+        identity, (least, most) = self.identity, self.levels
+        theirs = folder or self._identity_of(peer)
         return PeerHello(
             cluster=identity.cluster,
             cluster_id=self.cluster_id,
@@ -170,6 +175,11 @@ class Admission:
             committed=self.committed,
             revision=REVISION,
         )
+
+    def probe(self, place: FormerPlace) -> Probe:
+        """Return a probe that stops an old copy at a former place."""
+        seen = {place.identity: self._seen_of(place.identity)}
+        return Probe(self.identity.cluster, self.node, self.secrets, seen)
 
     def meet(self, peer: PeerHello) -> None:
         """Learn from an authenticated peer, also if one side refuses the other."""
@@ -328,7 +338,7 @@ class Admission:
         return {who: start for who, start in known.items() if start}
 
     def acknowledged(self) -> Acknowledged:
-        """Return what the members have acknowledged, including this one."""
+        """Return what the members have acknowledged, including this one and former ones."""
         return {who: self._seen_of(who) for who in self._identities()}
 
     def store(self) -> None:
@@ -336,8 +346,10 @@ class Admission:
         self.identity.store_acknowledged(self.acknowledged())
 
     def _identities(self) -> list[str]:
-        members = () if self.members is None else self.members.nodes.values()
-        return [member.identity for member in members if member.identity]
+        if self.members is None:
+            return []
+        members = [member.identity for member in self.members.nodes.values() if member.identity]
+        return members + [place.identity for place in self.members.former]
 
     def _seen_of(self, who: str) -> dict[str, Position]:
         start = self.identity.latest_start(who)
@@ -371,3 +383,31 @@ class Admission:
         is_set_back = position is not None and position < seen.get(identity.start, position)
         if is_set_back or copies.is_old_copy(identity.history, identity.began, seen):
             identity.mark_as_copy(witness)
+
+
+class Probe(Admission):
+    """Introduces a node without its identity and cluster id, and learns nothing.
+
+    Every listener refuses it, and uses only `acknowledged`. So it disturbs neither another cluster nor an
+    empty node.
+    """
+
+    def __init__(
+        self, cluster: str, node: str, secrets: Sequence[bytes], acknowledged: Acknowledged
+    ) -> None:
+        self.secrets = secrets
+        self.refused_by = {}
+        self._hello = PeerHello(
+            cluster=cluster, node=node, identity="", start="", acknowledged=acknowledged
+        )
+
+    def hello(self, peer: str, folder: str = "") -> PeerHello:
+        """See `Admission`."""
+        return self._hello
+
+    def meet(self, peer: PeerHello) -> None:
+        """Learn nothing."""
+
+    def admit(self, peer: PeerHello, own: PeerHello | None = None) -> PeerRefusal:
+        """Refuse the peer."""
+        return PeerRefusal(Reason.MALFORMED, f"{peer.node} has accepted a probe")

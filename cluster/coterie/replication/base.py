@@ -49,13 +49,15 @@ class EngineSettings:
     between two appends of a leader. `check_quorum`: a leader without responses from a majority for
     this time steps down. `window`: number of uncommitted entries that a leader allows; 1 gives
     group commit. `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
-    for one follower; it must be less than the send buffer.
+    for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
+    waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
     """
 
     election_min: float = 0.4
     election_max: float = 0.9
     heartbeat: float = 0.1
     check_quorum: float = 0.9
+    listen_first: float = 1.0
     window: int = 1
     payload_bytes_max: int = 2 << 20
     append_bytes_max: int = 4 << 20

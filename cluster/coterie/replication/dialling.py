@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
-from coterie.wire.members import Members
+from coterie.wire.members import FormerPlace, Members
 
 Addresses: TypeAlias = Mapping[str, tuple[str, ...]]
 """The `host:port` addresses of each peer, in the order in which they are tried."""
@@ -32,6 +32,16 @@ def addresses_to_dial(
         if name != node
     }
     return {name: addresses for name, addresses in found.items() if addresses}
+
+
+def places_to_probe(node: str, members: Members | None) -> list[FormerPlace]:
+    """Return the former places at which `node` looks for old copies.
+
+    A copy from the time when its node was the only voter needs no peer to lead, and may dial none.
+    """
+    if members is None or node not in members.nodes:
+        return []
+    return [place for place in members.former if place.address != members.nodes[node].address]
 
 
 class Observer(Protocol):

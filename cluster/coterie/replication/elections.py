@@ -38,6 +38,8 @@ class Elections(CatchUp):
         # Term and index of an entry that is known to be committed. Raft would never elect a node without
         # it, but a majority with an old copy of a data folder would.
         self.committed = 0, 0
+        # From the first tick on, because loading the state may take long, and no peer can connect before.
+        self._listens_until: float | None = None
         self._votes: set[str] = set()
         self._forced_term: int | None = None
         self._campaign_is_handover = False
@@ -115,7 +117,10 @@ class Elections(CatchUp):
         if self._SyncObj__raftState == LEADER:
             return
         has_committed = (self.journal[-1][2], self.last_index) >= self.committed
-        if not (self.may_lead and self.is_voter and has_committed):
+        if self._listens_until is None:
+            self._listens_until = now + self.settings.listen_first
+        is_early = not self._voters and now < self._listens_until
+        if is_early or not (self.may_lead and self.is_voter and has_committed):
             # Also a node that was removed, or that no cluster has added yet.
             self._forced_term = None
             self._prevote.reset()

@@ -499,6 +499,7 @@ class Engine(Elections):
             self._install(self.snapshots.write(head, state.chunks), state.decoded)
         # No other node can be elected, so wait only for the connections.
         self._SyncObj__raftElectionDeadline = self._now() + self.settings.heartbeat
+        self._listens_until = self._now()
         self.tick_wanted = True
 
     def change_members(self, members: Members, on_done: Callable[[str | None], None]) -> None:

@@ -271,6 +271,7 @@ class Listener(_Side):
 
     Attributes:
         certified: the names in the peer's certificate; None without TLS.
+        folder: identity of the peer's data folder; empty for a probe, and None before the proof.
     """
 
     def __init__(self, admission: Admission, nonce: bytes):
@@ -278,6 +279,7 @@ class Listener(_Side):
         self._expected = _HELLO
         self._nonces = b""
         self.certified: Collection[str] | None = None
+        self.folder: str | None = None
 
     def receive(self, data: bytes) -> bytes:
         """See `_Side.receive`. The dialler waits for WELCOME, so no bytes may follow its proof."""
@@ -306,7 +308,7 @@ class Listener(_Side):
         self._said += whole
         proof = self._decode(body[_MAC_BYTES:], _Proof)
         hello, target = proof.hello, proof.target
-        self._peer = hello.node
+        self._peer, self.folder = hello.node, hello.identity
         admission.meet(hello)
         if hello.node == admission.node:
             self._refuse(Reason.ITSELF, f"{hello.node} has the same name as this node")
@@ -329,7 +331,7 @@ class Listener(_Side):
     def _proof_of_refusal(self, reason: Reason) -> bytes:
         if self._peer is None:
             return b""
-        fields = msgspec.json.encode(self._admission.hello(self._peer))
+        fields = msgspec.json.encode(self._admission.hello(self._peer, self.folder or ""))
         return _mac(self._prk, b"coterie refusal %d" % reason, self._said + fields) + fields
 
     def _check_proof(self, body: bytes) -> bytes:

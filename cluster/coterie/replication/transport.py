@@ -31,7 +31,7 @@ from hashlib import blake2b
 from typing import Protocol, cast
 
 from coterie.replication.admission import Admission, PeerHello
-from coterie.replication.dialling import Addresses, Observer, Senders
+from coterie.replication.dialling import Addresses, Observer, Senders, places_to_probe
 from coterie.replication.handshake import (
     NONCE_BYTES,
     Dialler,
@@ -40,7 +40,7 @@ from coterie.replication.handshake import (
     PeerSession,
 )
 from coterie.wire.frames import FRAME_BYTES_MAX
-from coterie.wire.members import split_address
+from coterie.wire.members import FormerPlace, split_address
 
 logger = logging.getLogger(__name__)
 
@@ -207,6 +207,7 @@ class Transport:
         self._welcoming: dict[asyncio.Task[None], None] = {}
         self._pinging: asyncio.Task[None] | None = None
         self._dialling: dict[str, asyncio.Task[None]] = {}
+        self._probing: dict[FormerPlace, asyncio.Task[None]] = {}
         self._redial_now: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         self._unflushed: list[_Wire] = []
         self._flush_is_due = False
@@ -244,6 +245,12 @@ class Transport:
                 self._dialling[peer] = asyncio.create_task(self._keep_dialling(peer))
             elif peer in moved:
                 self._redial_now[peer].set()
+        places = places_to_probe(self._admission.node, self._admission.members)
+        for place in self._probing.keys() - places:
+            self._probing.pop(place).cancel()
+        for place in places:
+            if place not in self._probing:
+                self._probing[place] = asyncio.create_task(self._keep_probing(place))
 
     async def close(self) -> None:
         """Close all connections after a short time for sending buffered frames. May be called
@@ -258,7 +265,7 @@ class Transport:
         if self._socket is not None:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
-        tasks = [*self._dialling.values(), *self._welcoming]
+        tasks = [*self._dialling.values(), *self._probing.values(), *self._welcoming]
         if self._pinging is not None:
             tasks.append(self._pinging)
         for task in tasks:
@@ -440,6 +447,8 @@ class Transport:
             self._choose_sender(session.peer)
 
     def _note_refusal(self, wire: _Inbound) -> None:
+        if wire.is_probe:
+            return
         error = wire.error or "it disconnected"
         if wire.refused_peer is None:
             self._note_stranger(f"{wire.address}: {error}")
@@ -468,7 +477,7 @@ class Transport:
             # The connection remains if a peer is not dialled for a while.
             wire = self._outbound.get(peer)
             for address in self._dial_addresses[peer]:
-                wire = wire or await self._dial(peer, self._connect_to.get(address, address))
+                wire = wire or await self._dial(peer, address)
             if wire is not None:
                 since = self._clock()
                 await wire.lost.wait()
@@ -490,10 +499,28 @@ class Transport:
             except TimeoutError:
                 pass
 
+    async def _keep_probing(self, place: FormerPlace) -> None:
+        """Look for an old copy as often as for a peer that is down. No outcome is an error."""
+        while True:
+            await asyncio.sleep(self._pace.redial_max_s * (1 + self._rng.random()) / 2)
+            if all(wire.address != place.address for wire in self._outbound.values()):
+                probe = self._admission.probe(place)
+                await self._connect(_Outbound(self, place.name, place.address, probe))
+
     async def _dial(self, peer: str, address: str) -> _Outbound | None:
         """Try once to connect; return the established connection, or None after storing the reason."""
-        host, port = split_address(address)
-        wire = _Outbound(self, peer, Dialler(self._admission, peer, os.urandom(NONCE_BYTES)))
+        wire = _Outbound(self, peer, address, self._admission)
+        await self._connect(wire)
+        if wire.session is None:
+            self._note(
+                peer, f"connecting to {self._connect_to.get(address, address)}: {wire.error}"
+            )
+            return None
+        return wire
+
+    async def _connect(self, wire: _Outbound) -> None:
+        """Open a connection, and run its handshake within the time limit."""
+        host, port = split_address(self._connect_to.get(wire.address, wire.address))
         try:
             async with asyncio.timeout(self._pace.handshake_s):
                 await asyncio.get_running_loop().create_connection(
@@ -501,7 +528,7 @@ class Transport:
                     host,
                     port,
                     ssl=self._ssl_client,
-                    server_hostname=peer if self._ssl_client else None,
+                    server_hostname=wire.peer if self._ssl_client else None,
                 )
                 await wire.ready.wait()
         except TimeoutError:
@@ -512,10 +539,6 @@ class Transport:
             raise
         except (OSError, UnicodeError) as error:
             wire.fail(f"{error}")
-        if wire.session is None:
-            self._note(peer, f"connecting to {address}: {wire.error}")
-            return None
-        return wire
 
     def _established(self, wire: _Outbound) -> None:
         self._outbound[wire.peer] = wire
@@ -790,6 +813,11 @@ class _Inbound(_Wire):
         """Whether the event loop manages the socket."""
         self._listener = side
 
+    @property
+    def is_probe(self) -> bool:
+        """Whether the other side knows the secret, and does not want a connection."""
+        return self._listener.folder == ""
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         certificate = transport.get_extra_info("peercert")
         if certificate is not None:
@@ -807,9 +835,10 @@ class _Inbound(_Wire):
 class _Outbound(_Wire):
     """A connection opened by this node."""
 
-    def __init__(self, owner: Transport, peer: str, side: Dialler):
-        super().__init__(owner, side)
+    def __init__(self, owner: Transport, peer: str, address: str, admission: Admission):
+        super().__init__(owner, Dialler(admission, peer, os.urandom(NONCE_BYTES)))
         self.peer = peer
+        self.address = address
         self._sent_at_ping = 0
 
     def ping(self) -> None:

@@ -36,6 +36,17 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     first_start: Count = 0
 
 
+class FormerPlace(msgspec.Struct, frozen=True, array_like=True):
+    """An address that a data folder had before its node was removed, replaced or moved.
+
+    An old copy of the folder may be started there.
+    """
+
+    name: NodeName
+    address: str
+    identity: Annotated[str, msgspec.Meta(max_length=128)]
+
+
 class Members(msgspec.Struct, frozen=True, array_like=True):
     """All nodes of the cluster, from one position of the log on.
 
@@ -44,12 +55,14 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
         nodes: by name.
         removed: identities of the latest nodes that were removed; peers refuse them.
         last_start: the highest `first_start` so far.
+        former: the latest places that members have left. A leader of release 0.2.0 drops them.
     """
 
     cluster_id: Annotated[str, msgspec.Meta(max_length=128)]
     nodes: dict[NodeName, Member]
     removed: tuple[Text, ...] = ()
     last_start: Count = 0
+    former: tuple[FormerPlace, ...] = ()
 
     @property
     def voters(self) -> tuple[str, ...]:
