@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from coterie.cli.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of, judge
-from coterie.client.responses import ClusterState
+from coterie.cli import status
+from coterie.cli.status import DEGRADED, HEALTHY, UNAVAILABLE, Diagnosis, best_of
 from tests.cli.running import clean_environ, finish
 from tests.client.small_server import SmallServer, problem
 
@@ -29,9 +29,15 @@ def view(asked: str = "n1", **more: Any) -> dict[str, Any]:
     return told | {"digest": "aa", "ready": True, "nodes": nodes} | more
 
 
-def state(**more: Any) -> ClusterState:
+def state(**more: Any) -> Diagnosis:
     """Return the same response as an object."""
-    return msgspec.convert(view(**more), ClusterState)
+    return msgspec.convert(view(**more), Diagnosis)
+
+
+def judge(best: Diagnosis | None, failures: dict[str, str]) -> tuple[int, list[str]]:
+    """Return the verdict, and its reasons without their advice."""
+    verdict, problems = status.judge(best, failures)
+    return verdict, [problem.reason for problem in problems]
 
 
 class TestVerdicts:
@@ -174,14 +180,12 @@ class TestCommand:
 
     async def test_followers_without_a_connection_are_reported(self) -> None:
         """Both have moved without `members update`, and dial the leader."""
-        async with SmallServer() as one, SmallServer() as two:
-            nodes = [node("n1", state="leader"), node("n2"), node("n3", connected=False)]
-            one.cluster, two.cluster = view(), view("n2", nodes=nodes)
+        async with SmallServer() as leader:
+            leader.cluster = view(missing_connections=[["n2", "n3"]])
             for command in ("status", "doctor"):
-                code, out, _ = await finish(
-                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
-                )
+                code, out, _ = await finish(command, "--endpoints", leader.endpoint)
                 assert (code, "n2 and n3 have no connection" in out) == (1, True), out
+                assert "coterie members update" in out
 
     async def test_init_reports_the_founding_if_the_founder_fails_after_it(self) -> None:
         """Exit code 4 would mean that nothing has happened."""

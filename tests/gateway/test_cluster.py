@@ -33,6 +33,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "level": LEVEL,
         "voters": ["n1"],
         "failures_tolerated": 0,
+        "missing_connections": [],
         "nodes": [
             {
                 "id": "n1",

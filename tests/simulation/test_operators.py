@@ -258,6 +258,26 @@ def test_the_others_dial_the_new_address_of_a_node(keeps_disk: bool) -> None:
     site.put("n3")
 
 
+@pytest.mark.parametrize(("nodes", "tolerated"), [(3, 0), (5, 1)])
+def test_two_nodes_that_moved_without_an_update_lower_the_tolerance(
+    nodes: int, tolerated: int
+) -> None:
+    """Both dial the leader, but neither finds the other one."""
+    site = founded(nodes)
+    site.lead("n1")
+    for name in ("n2", "n3"):
+        site.stop(name)
+        site[name].address = f"new-{name}:7201"
+        site.start(name)
+        site.run(2.0)
+    status = site.node("n1").status()
+    assert (status.missing_connections, status.failures_tolerated) == ([("n2", "n3")], tolerated)
+    assert site.change("n1", "update", "n3", address=site["n3"].address) is None
+    site.run(2.0)
+    status = site.node("n1").status()
+    assert (status.missing_connections, status.failures_tolerated) == ([], tolerated + 1)
+
+
 def test_peers_helps_if_all_nodes_have_moved() -> None:
     site = founded()
     site.stop("n1", "n2", "n3")

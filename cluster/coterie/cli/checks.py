@@ -15,9 +15,10 @@ from typing import Literal, NamedTuple
 
 from coterie.cli.status import (
     KEEP_ONE_CLUSTER,
+    Diagnosis,
     best_of,
+    diverged,
     judge,
-    missing_connections,
     role_of,
     several_clusters,
 )
@@ -174,7 +175,7 @@ def _address(name: str, address: Address, *, is_running: bool) -> Finding:
 
 
 def cluster_health(
-    states: Mapping[str, ClusterState], failures: Mapping[str, str], config: Config | None
+    states: Mapping[str, Diagnosis], failures: Mapping[str, str], config: Config | None
 ) -> list[Finding]:
     """Check the leader, missing and slow nodes, versions, and whether all states are equal.
 
@@ -186,27 +187,7 @@ def cluster_health(
     if conflict := several_clusters(states):
         return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
     best = best_of(list(states.values()))
-    findings = [
-        Finding("cluster", "wrong", reason, "correct the addresses, or the firewall between them")
-        for reason in missing_connections(states)
-    ]
-    _, reasons = judge(best, dict(failures))
-    for reason in reasons:
-        if "diverged" in reason:
-            cure = "stop the node that differs from the others, keep its data, and replace it"
-        elif "no access control" in reason:
-            cure = "set access = true, and restart it"
-        elif "knows no members" in reason:
-            cure = "see coterie init --help, and coterie members --help"
-        elif "has lost its data" in reason:
-            cure = "or start it with its own disk, if that still exists; never with a copy"
-        elif "has expired: new" in reason:
-            cure = "replace the files; running nodes load them within 30 s"
-        elif "tolerates no failure" in reason:
-            cure = "coterie members shows the role of each node"
-        else:
-            cure = "start the nodes that are down, and check their logs"
-        findings.append(Finding("cluster", "wrong", reason, cure))
+    findings = [Finding("cluster", "wrong", *problem) for problem in judge(best, failures)[1]]
     if best is None:
         return findings
     if config is not None and best.cluster != config.cluster:
@@ -223,7 +204,7 @@ def cluster_health(
         findings.append(Finding("cluster", "ok", found))
     findings += _lags(best) + _versions(best)
     compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
-    if not any("diverged" in reason for reason in reasons):
+    if not diverged(best):
         found = f"{compared} of {len(best.nodes)} nodes have the same state at index {best.applied}"
         findings.append(Finding("digests", "ok", found))
     return findings

@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 import click
 import msgspec
@@ -16,13 +17,12 @@ from coterie.cli.options import (
     Duration,
     blocking_client,
     cluster_options,
-    cluster_state,
     exit_with,
     setting,
     timeout_option,
 )
 from coterie.cli.rendering import FORMATS, table
-from coterie.client.core import Policy
+from coterie.client.core import Policy, Request, value_of
 from coterie.client.known_cluster import conflict_of
 from coterie.client.responses import ClusterState, NodeState
 from coterie.durations import roughly
@@ -36,6 +36,7 @@ KEEP_ONE_CLUSTER = (
     "each can grant the same lock: find the cluster with your data (coterie status --endpoints URL), and "
     "stop the nodes of the others, or correct the endpoints"
 )
+_START_NODES = "start the nodes that are down, and check their logs"
 
 EPILOG = """
 \b
@@ -47,6 +48,19 @@ Examples:
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 4 unavailable (no leader,
 no node responds, or the endpoints belong to different clusters).
 """
+
+
+class Diagnosis(ClusterState, frozen=True):
+    """The view of a node, with the fields that only operators need."""
+
+    missing_connections: tuple[tuple[str, str], ...] = ()
+
+
+class Problem(NamedTuple):
+    """Why the cluster is not healthy, and the advice that `coterie doctor` adds."""
+
+    reason: str
+    advice: str
 
 
 @click.command("status", epilog=EPILOG)
@@ -65,10 +79,11 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     while True:
         states, failures = request_states(endpoints, timeout_ms)
         best = best_of(list(states.values()))
-        verdict, reasons = judge(best, failures)
+        verdict, problems = judge(best, failures)
+        reasons = [problem.reason for problem in problems]
         behind = [f"{state.node} is not ready" for state in states.values() if state.ready is False]
-        if verdict == HEALTHY and (problems := behind or missing_connections(states)):
-            verdict, reasons = DEGRADED, problems
+        if verdict == HEALTHY and behind:
+            verdict, reasons = DEGRADED, behind
         if conflict := several_clusters(states):
             best, verdict, reasons = None, UNAVAILABLE, [conflict, KEEP_ONE_CLUSTER]
         if verdict == HEALTHY or time.monotonic() >= end_s:
@@ -101,24 +116,7 @@ def _names(state: ClusterState) -> list[str]:
     return [node.id for node in state.nodes]
 
 
-def missing_connections(states: Mapping[str, ClusterState]) -> list[str]:
-    """Describe the pairs of members that both reach the leader, but not each other."""
-    best = best_of(list(states.values()))
-    reached = {node.id for node in best.nodes if node.connected} if best else set()
-    pairs = {
-        tuple(sorted((state.node, node.id)))
-        for state in states.values()
-        for node in state.nodes
-        if node.connected is False and {state.node, node.id} <= reached
-    }
-    return [
-        f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
-        "their addresses with coterie members, and run coterie members update after a move"
-        for one, other in sorted(pairs)
-    ]
-
-
-def best_of(states: list[ClusterState]) -> ClusterState | None:
+def best_of(states: list[Diagnosis]) -> Diagnosis | None:
     """Return the most reliable view: with a leader, of the newest term, from the leader itself.
 
     It contains the position that each node reports of itself, which is newer than that at the leader.
@@ -144,20 +142,35 @@ def best_of(states: list[ClusterState]) -> ClusterState | None:
     return replace(best, nodes=nodes)
 
 
-def judge(best: ClusterState | None, failures: dict[str, str]) -> tuple[int, list[str]]:
+def judge(best: Diagnosis | None, failures: Mapping[str, str]) -> tuple[int, list[Problem]]:
     """Return the verdict and its reasons.
 
     Args:
         best: the most reliable view; None if no node responded.
         failures: errors by endpoint.
     """
-    reasons = [f"{url} does not respond: {why}" for url, why in failures.items()]
-    if best is None:
-        return UNAVAILABLE, reasons
-    if best.cluster_id is None and best.why_not_ready:
-        return UNAVAILABLE, [f"{best.node} knows no members: {best.why_not_ready}", *reasons]
+    silent = {url: f"{url} does not respond: {why}" for url, why in failures.items()}
+    problems = [] if best is None else list(_problems(best, silent))
+    problems += [Problem(reason, _START_NODES) for reason in silent.values()]
+    if best is None or best.leader is None:
+        return UNAVAILABLE, problems
+    return (DEGRADED if problems else HEALTHY), problems
+
+
+def _problems(best: Diagnosis, silent: dict[str, str]) -> Iterator[Problem]:
+    """Yield the problems in a view.
+
+    Args:
+        silent: errors by endpoint. Those of unreachable nodes are removed, and reported with the node.
+    """
+    if is_empty(best):
+        yield Problem(
+            f"{best.node} knows no members: {best.why_not_ready}",
+            "see coterie init --help, and coterie members --help",
+        )
+        return
     if best.leader is None:
-        reasons.insert(0, f"no leader, according to {best.node}: writes are not possible")
+        yield Problem(f"no leader, according to {best.node}: writes are not possible", _START_NODES)
     for node in best.nodes:
         if node.member == "lost":
             cure = f"run coterie members replace {node.id}"
@@ -165,53 +178,62 @@ def judge(best: ClusterState | None, failures: dict[str, str]) -> tuple[int, lis
                 cure += (
                     " when there is a leader; if most voters have lost theirs, run coterie recover"
                 )
-            reasons.append(f"{node.id} has lost its data: {cure}")
-            continue
-        if node.state not in {"unreachable", "candidate"} and node.connected is not False:
-            continue
-        problem = f"{node.id} is {node.state or 'unreachable'}"
-        prefix = f"{node.http} does not respond: "
-        at = next((at for at, why in enumerate(reasons) if why.startswith(prefix)), None)
-        # Report a node only once.
-        if at is None:
-            reasons.append(problem)
-        else:
-            reasons[at] = f"{problem}: {reasons[at]}"
-    # Nodes that have applied the same entries must have the same state.
+            yield Problem(
+                f"{node.id} has lost its data: {cure}",
+                "or start it with its own disk, if that still exists; never with a copy",
+            )
+        elif node.state in {"unreachable", "candidate"} or node.connected is False:
+            reason = f"{node.id} is {node.state or 'unreachable'}"
+            why = silent.pop(node.http or "", None)
+            yield Problem(f"{reason}: {why}" if why else reason, _START_NODES)
+    for one, other in best.missing_connections:
+        yield Problem(
+            f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
+            "their addresses with coterie members, and run coterie members update after a move",
+            "correct the addresses, or the firewall between them",
+        )
+    for index, names in diverged(best).items():
+        yield Problem(
+            f"nodes have diverged at index {index}: {', '.join(names)} differ",
+            "stop the node that differs from the others, keep its data, and replace it",
+        )
+    for node in best.nodes:
+        if node.diverged:
+            yield Problem(
+                f"{node.id} has a wrong state and does not serve requests: restart it; if this comes "
+                "back, replace it",
+                "keep its data folder and its log for a bug report",
+            )
+        if node.access is False and any(other.access for other in best.nodes):
+            yield Problem(
+                f"{node.id} has no access control, unlike other nodes: its clients may do everything",
+                "set access = true, and restart it",
+            )
+        for name in node.expired_certificates:
+            yield Problem(
+                f"the certificate in {name} of {node.id} has expired: new connections fail",
+                "replace the files; running nodes load them within 30 s",
+            )
+    if best.failures_tolerated == 0 and best.voters and len(best.nodes) > 1:
+        yield Problem(
+            f"the cluster tolerates no failure of a voter ({', '.join(best.voters)}): repair failed "
+            "voters, or have at least three (coterie members promote, coterie members add)",
+            "coterie members shows the role of each node",
+        )
+
+
+def is_empty(state: ClusterState) -> bool:
+    """Return whether the responding node belongs to no cluster."""
+    return state.cluster_id is None and bool(state.why_not_ready)
+
+
+def diverged(best: ClusterState) -> dict[int, list[str]]:
+    """Return, by log position, nodes that have applied the same entries but have different states."""
     digests: dict[int, dict[str, str]] = {}
     for node in best.nodes:
         if node.applied and node.digest:
             digests.setdefault(node.applied, {})[node.digest] = node.id
-    reasons.extend(
-        f"nodes have diverged at index {index}: {', '.join(sorted(found.values()))} differ"
-        for index, found in digests.items()
-        if len(found) > 1
-    )
-    reasons.extend(
-        f"{node.id} has a wrong state and does not serve requests: restart it; if this comes back, "
-        "replace it"
-        for node in best.nodes
-        if node.diverged
-    )
-    if any(node.access for node in best.nodes):
-        reasons.extend(
-            f"{node.id} has no access control, unlike other nodes: its clients may do everything"
-            for node in best.nodes
-            if node.access is False
-        )
-    reasons.extend(
-        f"the certificate in {setting} of {node.id} has expired: new connections fail"
-        for node in best.nodes
-        for setting in node.expired_certificates
-    )
-    if best.failures_tolerated == 0 and best.voters and len(best.nodes) > 1:
-        reasons.append(
-            f"the cluster tolerates no failure of a voter ({', '.join(best.voters)}): repair failed "
-            "voters, or have at least three (coterie members promote, coterie members add)"
-        )
-    if best.leader is None:
-        return UNAVAILABLE, reasons
-    return (DEGRADED if reasons else HEALTHY), reasons
+    return {index: sorted(found.values()) for index, found in digests.items() if len(found) > 1}
 
 
 def role_of(node: NodeState) -> str | None:
@@ -222,17 +244,17 @@ def role_of(node: NodeState) -> str | None:
 
 def request_states(
     endpoints: Iterable[str], timeout_ms: int
-) -> tuple[dict[str, ClusterState], dict[str, str]]:
+) -> tuple[dict[str, Diagnosis], dict[str, str]]:
     """Request the view of every endpoint at the same time; return views and errors by URL."""
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
-    states: dict[str, ClusterState] = {}
+    states: dict[str, Diagnosis] = {}
     failures: dict[str, str] = {}
 
     def request(url: str) -> None:
         try:
-            states[url] = cluster_state(clients[url])
+            states[url] = value_of(clients[url].call(Request("GET", "/v1/cluster")), Diagnosis)
         except CoterieError as error:
             why = error.detail.removeprefix(f"{url}: ")
             if error.code.startswith("http_"):

@@ -126,7 +126,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the
     cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
     to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
-    unreachable, lost or diverged have failed already.
+    unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
+    reach this node, but not each other; one of each pair also counts as failed.
     """
 
     cluster: str
@@ -143,6 +144,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     level: int
     voters: list[str]
     failures_tolerated: int
+    missing_connections: list[list[str]]
     nodes: list[NodeView]
 
 

@@ -1425,6 +1425,7 @@ class Node:
                 access=self.settings.access,
                 expired_certificates=self.expired_certificates,
                 acknowledged=self._admission.acknowledged(),
+                not_connected_to=self._peers.not_connected,
             ),
         )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
@@ -20,8 +20,8 @@ class NodeStatus:
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
     removed when this one is a voter.
-    memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates: see
-    `Status`.
+    memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
+    not_connected_to: see `Status`.
     """
 
     id: str
@@ -45,6 +45,7 @@ class NodeStatus:
     backup_at_ms: int | None = None
     access: bool | None = None
     expired_certificates: tuple[str, ...] = ()
+    not_connected_to: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,13 +74,32 @@ class ClusterStatus:
     voters: tuple[str, ...] = ()
 
     @property
+    def missing_connections(self) -> list[tuple[str, str]]:
+        """The pairs of members that this node reaches, but that do not reach each other."""
+        reached = {node.id: node for node in self.nodes if node.state != "unreachable"}
+        pairs = {
+            (min(name, other), max(name, other))
+            for name, node in reached.items()
+            for other in node.not_connected_to
+            if other in reached
+        }
+        return sorted(pairs)
+
+    @property
     def failures_tolerated(self) -> int:
-        """How many more voters may fail while the others are still a majority."""
-        working = sum(
-            node.member == "voter" and node.state != "unreachable" and not node.diverged
+        """How many more voters may fail while a majority remains in which all reach each other.
+
+        Each pair without a connection counts as the failure of one of the two.
+        """
+        working = {
+            node.id
             for node in self.nodes
-        )
-        return max(0, working - len(self.voters) // 2 - 1)
+            if node.member == "voter" and node.state != "unreachable" and not node.diverged
+        }
+        missing = self.missing_connections
+        while ends := Counter(n for pair in missing if working.issuperset(pair) for n in pair):
+            working.remove(max(ends, key=ends.__getitem__))
+        return max(0, len(working) - len(self.voters) // 2 - 1)
 
 
 @dataclass(slots=True)
@@ -108,6 +128,11 @@ class Peers:
     def connected(self) -> list[str]:
         """Return the connected peers, in order of their names."""
         return sorted(self._connected)
+
+    @property
+    def not_connected(self) -> tuple[str, ...]:
+        """Return the other peers."""
+        return tuple(name for name in self.names if name not in self._connected)
 
     def is_connected(self, peer: str | None) -> bool:
         """Return whether messages can be sent to a peer."""
@@ -214,4 +239,5 @@ class Peers:
             backup_at_ms=None if status is None else status.backup_at_ms,
             access=None if status is None else status.access,
             expired_certificates=() if status is None else status.expired_certificates,
+            not_connected_to=() if status is None else status.not_connected_to,
         )

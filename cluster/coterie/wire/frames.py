@@ -216,7 +216,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     position, and the running digest of the node there. sync_us: average duration of a disk sync; 0 if
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
     the last complete backup of this process started. access: it requires access tokens.
-    expired_certificates: the settings with their files.
+    expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
+    send.
     """
 
     boot: Count
@@ -241,6 +242,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     access: bool | None = None
     expired_certificates: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
     acknowledged: Acknowledged = {}
+    not_connected_to: Annotated[tuple[NodeName, ...], msgspec.Meta(max_length=64)] = ()
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):
