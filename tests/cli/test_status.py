@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -12,8 +13,10 @@ from aiohttp import web
 
 from coterie.cli import status
 from coterie.cli.status import DEGRADED, HEALTHY, UNAVAILABLE, Diagnosis, best_of
+from coterie.machine.machine import Machine
 from tests.cli.running import clean_environ, finish
 from tests.client.small_server import SmallServer, problem
+from tests.simulation.operators import backup_of
 
 
 def node(name: str, **more: Any) -> dict[str, Any]:
@@ -65,6 +68,10 @@ class TestVerdicts:
         assert best_of([alone, old]) == old
         assert best_of([]) is None
 
+    def test_another_process_with_the_name_of_a_member_is_not_mixed_in(self) -> None:
+        twin = state(asked="n2", leader=None, applied=1, nodes=[node("n2", http="http://other")])
+        assert best_of([state(), twin]) == state()
+
     def test_a_healthy_cluster(self) -> None:
         """Without reasons."""
         assert judge(state(), {}) == (HEALTHY, [])
@@ -79,6 +86,11 @@ class TestVerdicts:
         [
             ({"nodes": [node("n2", state="unreachable")]}, {}, "n2 is unreachable"),
             ({"nodes": [node("n2", connected=False)]}, {}, "n2 is follower"),
+            (
+                {"nodes": [node("n2", state="unreachable")], "refusals": {"n2": "it refused n1"}},
+                {},
+                "n2 is unreachable: it refused n1",
+            ),
             ({"voters": ["n1"], "failures_tolerated": 0}, {}, "the cluster tolerates no failure"),
             (
                 {"nodes": [node("n2", expired_certificates=["tls_ca"])]},
@@ -160,7 +172,12 @@ class TestCommand:
                     command, "--endpoints", f"{one.endpoint},{two.endpoint}"
                 )
                 assert (code, found in out, "stop the nodes" in out) == (wanted, True, True), out
-            for words, wanted in ((("backup", "-"), 4), (("init", "--if-needed"), 1)):
+            for words, wanted in (
+                (("backup", "-"), 4),
+                (("init", "--if-needed"), 1),
+                (("locks", "show", "orders"), 4),
+                (("members",), 4),
+            ):
                 code, out, err = await finish(
                     *words, "--endpoints", f"{one.endpoint},{two.endpoint}"
                 )
@@ -187,8 +204,11 @@ class TestCommand:
                 assert (code, "n2 and n3 have no connection" in out) == (1, True), out
                 assert "coterie members update" in out
 
-    async def test_init_reports_the_founding_if_the_founder_fails_after_it(self) -> None:
+    async def test_init_reports_the_founding_if_the_founder_fails_after_it(
+        self, tmp_path: Path
+    ) -> None:
         """Exit code 4 would mean that nothing has happened."""
+        (backup := tmp_path / "backup").write_bytes(backup_of(Machine()))
         async with SmallServer() as server:
             server.cluster = view(nodes=[node("n1")], cluster_id=None)
             founded = False
@@ -197,12 +217,37 @@ class TestCommand:
                 nonlocal founded
                 if path == "/v1/cluster/init":
                     founded = True
-                    return web.json_response({})
+                    return web.json_response(view(applied=700))
+                if path == "/v1/cluster/upload":
+                    return web.Response(status=204)
                 return web.Response(status=404) if founded else None
 
             server.gate = gate
-            code, _, err = await finish("init", "--wait", "1s", "--endpoints", server.endpoint)
+            restore = ("init", "--from-backup", str(backup), "--wait", "1s")
+            code, out, err = await finish(*restore, "--endpoints", server.endpoint)
         assert (code, "the cluster is founded, but" in err) == (1, True), err
+        assert "fencing tokens continue above 700" in out
+
+    async def test_init_without_a_response_may_have_founded_the_cluster(self) -> None:
+        async with SmallServer() as server:
+            server.cluster = view(nodes=[node("n1")], cluster_id=None)
+
+            async def gate(path: str) -> web.Response | None:
+                if path == "/v1/cluster/init":
+                    await server.stop()
+                return None
+
+            server.gate = gate
+            code, _, err = await finish("init", "--endpoints", server.endpoint)
+        assert (code, "may have been founded" in err, "https" in err) == (5, True, False), err
+
+    async def test_a_backup_of_empty_nodes_fails_with_their_advice(self, tmp_path: Path) -> None:
+        async with SmallServer() as server:
+            server.cluster = view(leader=None, why_not_ready="run coterie init")
+            code, _, err = await finish(
+                "backup", str(tmp_path), "--timeout", "1s", "--endpoints", server.endpoint
+            )
+        assert (code, "run coterie init" in err) == (4, True), err
 
     async def test_global_options_before_the_command(self) -> None:
         """They override the environment; options after the command override them."""
@@ -241,10 +286,13 @@ class TestCommand:
     async def test_wait_for_a_node_that_is_not_ready(self) -> None:
         """It responds, but has not caught up with the leader."""
         async with SmallServer() as server:
-            server.cluster = view() | {"ready": False}
+            server.cluster = view(cluster_id="c1", ready=False, why_not_ready="behind")
             arguments = ("status", "--endpoints", server.endpoint)
             code, out, _ = await finish(*arguments)
-            assert (code, out.splitlines()[-1]) == (1, "! n1 is not ready")
+            assert (code, out.splitlines()[-1]) == (
+                1,
+                f"! n1 at http://{server.endpoint} is not ready: behind",
+            )
             waiting = asyncio.create_task(finish(*arguments, "--wait", "1m", "-o", "name"))
             await server.until_seen("GET", "/v1/cluster", times=2)
             server.cluster = view()

@@ -34,6 +34,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "voters": ["n1"],
         "failures_tolerated": 0,
         "missing_connections": [],
+        "refusals": {},
         "nodes": [
             {
                 "id": "n1",

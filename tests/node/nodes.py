@@ -193,6 +193,7 @@ class Nodes(Network):
     # ---- called by the network --------------------------------------------------------------
 
     def connected(self, source: str, target: str) -> None:
+        self.admissions[source].reached.add(target)
         self.nodes[source].connected(target)
 
     def disconnected(self, source: str, target: str) -> None:

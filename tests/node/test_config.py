@@ -119,6 +119,7 @@ class TestErrorMessages:
             ("http", "::1:7101", "without brackets"),
             ("http", "h:99999", "no valid port (0 to 65535)"),
             ("http", ":7101", "no valid host"),
+            ("peers", "n2=a..b:1", "no valid host"),
             ("http", 7101, "is not a valid address"),
             ("peers", "n2", 'without "="'),
             ("peers", "n2=h:1,n2=h:2", "named twice"),

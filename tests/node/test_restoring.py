@@ -210,3 +210,7 @@ async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             node.close()
     with pytest.raises(FolderUnusable, match="belong to different clusters"):
         back_up_newest([old, new], -1)
+    for damaged in (min(new.glob("*.snap")), new / "identity"):
+        damaged.write_bytes(damaged.read_bytes()[:-5])
+        with pytest.raises(FolderUnusable, match=f"{new}: .* leave it out"):
+            back_up_newest([new], -1)

@@ -164,6 +164,30 @@ def test_init_needs_all_peers_with_the_same_names() -> None:
     assert site.init() is None
 
 
+def test_init_stores_only_addresses_that_work() -> None:
+    """The founder has swapped those of its peers, which both reach it."""
+    site = Site(3)
+    site.stop("n1")
+    site["n1"].named_peers = {"n2": site["n3"].address, "n3": site["n2"].address}
+    site.start("n1")
+    assert site.init() == "peers_missing"
+    assert site.init("n2") is None
+
+
+def test_nodes_whose_founder_has_lost_the_log_are_no_cluster() -> None:
+    """They have joined it, but can never elect a leader. `init --if-needed` must not succeed."""
+    site = Site(3)
+    assert site.init() is None
+    site.until(lambda: any(site[name].admission.cluster_id for name in ("n2", "n3")))
+    site.stop("n1")
+    site.run(1.0)
+    site.empty("n1")
+    for name in ("n1", "n2", "n3"):
+        site[name].replica = None
+    site.run(2.0)
+    assert [site.init(name) for name in ("n1", "n2", "n3")] == ["init_running"] * 3
+
+
 def test_a_founder_that_missed_the_foundation_is_part_of_a_majority() -> None:
     site = Site(3)
     assert site.init() is None
@@ -339,6 +363,31 @@ def test_a_replacement_that_only_the_new_disk_has_is_shown_as_lost() -> None:
     site.until(lambda: site.member(leader.name, "n2") == "voter")
     site.run(1.0)
     site.put("n2")
+
+
+def test_the_status_says_why_a_member_is_refused() -> None:
+    """First it has its folder from before a replacement, then it belongs to another cluster."""
+    site = founded()
+    site.lead("n1")
+    site.stop("n2")
+    assert site.change("n1", "replace", "n2") is None
+    site.start("n2")
+    site.run(2.0)
+    assert site.node("n1").status().refusals == {
+        "n2": "n1 refused it: n2 was removed from this cluster"
+    }
+    site.cut(("n2",), ("n1", "n3"))
+    site.empty("n2", peers=())
+    site["n2"].is_apart, site["n2"].replica = True, None
+    assert site.init("n2") is None
+    site.network.mend_all()
+    site.run(2.0)
+    assert site.node("n1").status().refusals == {
+        "n2": "it refused n1: it belongs to another cluster"
+    }
+    site.empty("n2")
+    site.run(2.0)
+    assert site.node("n1").status().refusals == {}
 
 
 # ---- old copies

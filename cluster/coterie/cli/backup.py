@@ -27,7 +27,7 @@ from coterie.cli.options import (
     timeout_option,
     tls_context,
 )
-from coterie.cli.status import request_states, several_clusters
+from coterie.cli.status import is_empty, request_states, several_clusters
 from coterie.client.authorization import authorization
 from coterie.durations import roughly
 
@@ -138,11 +138,12 @@ def _back_up(
     """Make one backup, print one line, and return the exit code."""
     started_s = time.monotonic()
     try:
+        states, failures = request_states(endpoints, 1_000)
         # A backup of the wrong cluster could replace the right ones.
-        if len(endpoints) > 1 and (
-            conflict := several_clusters(request_states(endpoints, 1_000)[0])
-        ):
+        if conflict := several_clusters(states):
             raise _DownloadFailed(conflict)
+        if not failures and all(map(is_empty, states.values())):
+            raise _DownloadFailed(f"{endpoints[0]}: {states[endpoints[0]].why_not_ready}")
         if str(file) == "-":
             info, size = _download(endpoints, 0, sys.stdout.buffer)
             sys.stdout.buffer.flush()

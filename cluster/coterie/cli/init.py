@@ -8,7 +8,7 @@ import secrets
 import stat
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
@@ -25,8 +25,8 @@ from coterie.cli.options import (
     setting,
     stacked,
 )
-from coterie.cli.status import several_clusters
-from coterie.client.core import Policy, Request
+from coterie.cli.status import request_each, several_clusters
+from coterie.client.core import Policy, Request, value_of
 from coterie.client.responses import ClusterState
 from coterie.errors import CoterieError, Refused
 
@@ -48,7 +48,8 @@ Examples:
 
 Restore only when the old nodes have been stopped for the longest TTL of a session: until then, clients
 rely on their locks. A restore loses everything that was written after the backup, and closes all sessions.
-Fencing tokens and ids continue above all earlier ones if the clocks are right; --above does not depend on them.
+Fencing tokens and ids continue above a number that follows the clocks. Use --above if a clock is or was wrong, or
+if the backup is older than a restore with --above.
 
 Exit codes: see coterie --help
 """
@@ -116,15 +117,15 @@ def found(
                 name = secrets.token_hex(8)
                 info = nodes.upload(name, backup)
                 body = {"backup": name, "above": above or 0, "keep_tokens": _ids(keep_tokens)}
-            nodes.init(body)
+            first = nodes.init(body)
         except Refused as error:
             if not (if_needed and error.code == "already_initialized"):
                 raise
             click.echo("the cluster exists; nothing was changed")
             return
-        state = nodes.until_ready()
     if backup is not None:
-        _report_restore(info, state, above)
+        _report_restore(info, first, above)
+    state = nodes.until_ready()
     names = [node.id for node in state.nodes]
     click.echo(f"cluster {state.cluster} ({state.cluster_id}) is ready: {', '.join(names)}")
     if len(names) == 1:
@@ -206,11 +207,21 @@ class _Nodes:
         except (BackupInvalid, OSError) as error:
             exit_with(exits.REFUSED, f"{self._verb}: {error}")
 
-    def init(self, body: dict[str, object]) -> None:
-        """Ask the founder, and again while its peers are starting."""
+    def init(self, body: dict[str, object]) -> ClusterState:
+        """Ask the founder, and again while its peers are starting; return its first state."""
         # Loading a large backup takes minutes.
         client = blocking_client([self._url], _HOUR_MS, Policy(attempt_ms=_HOUR_MS, attempts_max=1))
-        self._repeat(lambda: client.call(Request("POST", "/v1/cluster/init", body)))
+        try:
+            response = self._repeat(lambda: client.call(Request("POST", "/v1/cluster/init", body)))
+        except CoterieError as error:
+            if error.definite:
+                raise
+            exit_with(
+                exits.UNKNOWN,
+                f"{self._verb}: {error.detail}; the cluster may have been founded: start this node "
+                "again with its data folder, and see coterie status",
+            )
+        return value_of(response, ClusterState)
 
     def until_ready(self) -> ClusterState:
         """Wait until all nodes have the log; return the first state of the ready cluster."""
@@ -237,17 +248,12 @@ class _Nodes:
                 )
             time.sleep(POLL_S)
 
-    def _states(self) -> dict[str, ClusterState]:
+    def _states(self) -> Mapping[str, ClusterState]:
         """Return the states of the endpoints that respond; raise if none does."""
-        states, errors = {}, []
-        for url in self._endpoints:
-            try:
-                client = blocking_client([url], 2_000, Policy(attempts_max=1))
-                states[url] = cluster_state(client)
-            except CoterieError as error:
-                errors.append(error)
-        if not states:
-            raise errors[0]
+        results = request_each(self._endpoints, 2_000)
+        states = {url: one for url, one in results.items() if isinstance(one, ClusterState)}
+        if not states and isinstance(error := results[self._endpoints[0]], CoterieError):
+            raise error
         return states
 
     def _repeat(self, attempt: Callable[[], T]) -> T:

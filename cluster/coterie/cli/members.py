@@ -22,6 +22,7 @@ from coterie.cli.options import (
     stacked,
     timeout_option,
 )
+from coterie.cli.status import check_one_cluster
 from coterie.client.core import Request, path_of
 from coterie.client.responses import ClusterState, NodeState
 from coterie.errors import CoterieError
@@ -67,6 +68,8 @@ def command(
         # Its options have the ones given here as defaults.
         os.environ.update(child_environ(os.environ, endpoints))
         return
+    with exits.on_error("coterie members"):
+        check_one_cluster(endpoints)
     state = _Members(endpoints, timeout_ms).state()
     names = ("id", "member", "address", "state", "lag", "replaces")
     nodes = [{name: getattr(node, name) for name in names} for node in state.nodes]

@@ -44,17 +44,11 @@ def command(old: tuple[Path, ...], **options: Any) -> None:
     The old folders are not changed. It works like `coterie init --from-backup`.
     """
     from coterie.node.restoring import FolderUnusable, back_up_newest
-    from coterie.replication.identity import IdentityMismatch
-    from coterie.replication.journal import JournalCorrupt
-    from coterie.replication.snapshots import SnapshotCorrupt
 
     with tempfile.TemporaryFile() as backup:
         try:
             back_up_newest(old, backup.fileno())
-        except (
-            *(FolderUnusable, IdentityMismatch, JournalCorrupt, SnapshotCorrupt),
-            *(OSError, ValueError),
-        ) as error:
+        except (FolderUnusable, OSError) as error:
             exit_with(exits.REFUSED, f"coterie recover: {error}")
         backup.seek(0)
         found("coterie recover", backup, **options)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import click
@@ -26,7 +26,7 @@ from coterie.client.core import Policy, Request, value_of
 from coterie.client.known_cluster import conflict_of
 from coterie.client.responses import ClusterState, NodeState
 from coterie.durations import roughly
-from coterie.errors import CoterieError
+from coterie.errors import CoterieError, WrongCluster
 from coterie.node.clock import wall_ms
 
 POLL_S = 0.2
@@ -54,6 +54,7 @@ class Diagnosis(ClusterState, frozen=True):
     """The view of a node, with the fields that only operators need."""
 
     missing_connections: tuple[tuple[str, str], ...] = ()
+    refusals: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class Problem(NamedTuple):
@@ -81,7 +82,11 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         best = best_of(list(states.values()))
         verdict, problems = judge(best, failures)
         reasons = [problem.reason for problem in problems]
-        behind = [f"{state.node} is not ready" for state in states.values() if state.ready is False]
+        behind = [
+            f"{state.node} at {url} is not ready: {state.why_not_ready}"
+            for url, state in states.items()
+            if state.ready is False
+        ]
         if verdict == HEALTHY and behind:
             verdict, reasons = DEGRADED, behind
         if conflict := several_clusters(states):
@@ -132,10 +137,11 @@ def best_of(states: list[Diagnosis]) -> Diagnosis | None:
             state.applied,
         ),
     )
-    own = {state.node: state for state in states}
+    # Two processes may have one name.
+    own = {(n.id, n.http): state for state in states for n in state.nodes if n.id == state.node}
     nodes = [
         replace(node, applied=at.applied, lag=max(0, best.commit - at.applied), digest=at.digest)
-        if (at := own.get(node.id))
+        if (at := own.get((node.id, node.http)))
         else node
         for node in best.nodes
     ]
@@ -184,8 +190,12 @@ def _problems(best: Diagnosis, silent: dict[str, str]) -> Iterator[Problem]:
             )
         elif node.state in {"unreachable", "candidate"} or node.connected is False:
             reason = f"{node.id} is {node.state or 'unreachable'}"
-            why = silent.pop(node.http or "", None)
-            yield Problem(f"{reason}: {why}" if why else reason, _START_NODES)
+            if why := silent.pop(node.http or "", None):
+                yield Problem(f"{reason}: {why}", _START_NODES)
+            elif why := best.refusals.get(node.id):
+                yield Problem(f"{reason}: {why}", "check its address, settings and data folder")
+            else:
+                yield Problem(reason, _START_NODES)
     for one, other in best.missing_connections:
         yield Problem(
             f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
@@ -242,35 +252,48 @@ def role_of(node: NodeState) -> str | None:
     return node.member if is_other or node.member == "lost" else node.state
 
 
-def request_states(
-    endpoints: Iterable[str], timeout_ms: int
-) -> tuple[dict[str, Diagnosis], dict[str, str]]:
-    """Request the view of every endpoint at the same time; return views and errors by URL."""
+def request_each(endpoints: Iterable[str], timeout_ms: int) -> dict[str, Diagnosis | CoterieError]:
+    """Request the view of every endpoint at the same time; return views or errors by URL."""
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
-    states: dict[str, Diagnosis] = {}
-    failures: dict[str, str] = {}
+    results: dict[str, Diagnosis | CoterieError] = {}
 
     def request(url: str) -> None:
         try:
-            states[url] = value_of(clients[url].call(Request("GET", "/v1/cluster")), Diagnosis)
+            results[url] = value_of(clients[url].call(Request("GET", "/v1/cluster")), Diagnosis)
         except CoterieError as error:
-            why = error.detail.removeprefix(f"{url}: ")
-            if error.code.startswith("http_"):
-                why = f"unexpected status {error.code[5:]}: this address is not that of a node"
-            hint = exits.hint_for(error)
-            failures[url] = why if hint is None else f"{why}; {hint}"
+            results[url] = error
 
     threads = [threading.Thread(target=request, args=(url,), daemon=True) for url in clients]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return (
-        {url: states[url] for url in clients if url in states},
-        {url: failures[url] for url in clients if url in failures},
-    )
+    return {url: results[url] for url in clients}
+
+
+def request_states(
+    endpoints: Iterable[str], timeout_ms: int
+) -> tuple[dict[str, Diagnosis], dict[str, str]]:
+    """Like `request_each`, but return the views apart from descriptions of the errors."""
+    states, failures = {}, {}
+    for url, result in request_each(endpoints, timeout_ms).items():
+        if isinstance(result, Diagnosis):
+            states[url] = result
+            continue
+        why = result.detail.removeprefix(f"{url}: ")
+        if result.code.startswith("http_"):
+            why = f"unexpected status {result.code[5:]}: this address is not that of a node"
+        hint = exits.hint_for(result)
+        failures[url] = why if hint is None else f"{why}; {hint}"
+    return states, failures
+
+
+def check_one_cluster(endpoints: Sequence[str]) -> None:
+    """Raise WrongCluster if the endpoints belong to several clusters. Clients check this only for writes."""
+    if len(endpoints) > 1 and (conflict := several_clusters(request_states(endpoints, 1_000)[0])):
+        raise WrongCluster(f"{conflict}; use the endpoints of one cluster")
 
 
 def _as_table(best: ClusterState | None, verdict: int, reasons: list[str]) -> str:

@@ -29,6 +29,7 @@ from coterie.cli.options import (
     format_option,
     timeout_option,
 )
+from coterie.cli.status import check_one_cluster
 from coterie.client.core import Request, new_key
 from coterie.durations import roughly
 from coterie.errors import CoterieError
@@ -311,6 +312,8 @@ def _execute(
     if sys.stderr.isatty() and not any(request.wait_ms for request in requests):
         reminder.start()
     try:
+        if verb.is_read:
+            check_one_cluster(endpoints)
         for request in requests:
             responses.append(send(client, request, verb, values))
     except CoterieError as error:

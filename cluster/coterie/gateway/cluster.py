@@ -127,7 +127,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
     to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
     unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
-    reach this node, but not each other; one of each pair also counts as failed.
+    reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
+    the last connection with an unreachable member was refused, if it was.
     """
 
     cluster: str
@@ -145,6 +146,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     voters: list[str]
     failures_tolerated: int
     missing_connections: list[list[str]]
+    refusals: dict[str, str]
     nodes: list[NodeView]
 
 
@@ -315,7 +317,7 @@ ROUTES: tuple[Route, ...] = (
         body=UploadPiece,
         body_bytes_max=2 * _PIECE_BYTES_MAX,
         status=204,
-        codes=("already_initialized", "backup_invalid"),
+        codes=("already_initialized", "init_running", "backup_invalid"),
         act=upload,
     ),
     Backup(

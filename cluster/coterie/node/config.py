@@ -161,7 +161,7 @@ def parse_address(raw: object) -> Address:
         host = host[1:-1]
     elif ":" in host:
         raise ValueError(f"is an IPv6 address without brackets; {cure}")
-    if not host or re.search(r"[\s/@\[\]]", host):
+    if not host or re.search(r"[\s/@\[\]]|^\.|\.\.|[^.]{64}", host):
         raise ValueError(f"has no valid host; {cure}")
     if not re.fullmatch(r"[0-9]{1,5}", port) or int(port) > 65_535:
         raise ValueError(f"has no valid port (0 to 65535); {cure}")

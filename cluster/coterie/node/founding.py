@@ -86,6 +86,7 @@ class Founding:
         self._next_id = first_id
         self._listens_until = now + settings.listen_first
         self._contact = ""
+        self._contact_has_log = False
         self._contact_until = now
         self._attempt: _Attempt | None = None
         self._upload = Upload("")
@@ -143,8 +144,8 @@ class Founding:
         elif now >= attempt.deadline:
             names = ", ".join(sorted(attempt.missing or self._settings.peers))
             detail = (
-                f"no response from {names}; all nodes in peers must run, with this version and the "
-                f"same secret; see the log of {self._settings.node}"
+                f"no response from {names}; all nodes in peers must run at these addresses, with this "
+                f"version and the same secret; see the log of {self._settings.node}"
             )
             self._fail(_refusal("peers_missing", detail))
         elif now >= attempt.ask_at:
@@ -182,7 +183,8 @@ class Founding:
             return
         if response.error is not None:
             self._fail(_refusal(response.error, response.detail))
-        else:
+        elif peer in self._admission.reached:
+            # Otherwise it has dialled this node, and its address in `peers` may be wrong.
             attempt.responses[peer] = response
             attempt.missing.discard(peer)
             self.step(now)
@@ -196,15 +198,21 @@ class Founding:
         if (hello := self._admission.contact) is not None:
             self._admission.contact = None
             self._contact, self._contact_until = hello.node, now + CONTACT_S
+            # Release 0.2.0 does not report it.
+            self._contact_has_log = hello.committed[0] > 0 or not hello.revision
         return self._contact if now < self._contact_until else None
 
     def _objection(self, now: float) -> Refused | None:
         node = self._settings.node
-        if self._admission.cluster_id or self._engine.last_index > 1:
+        if self._engine.members is not None or self._engine.last_index > 1:
             detail = (
                 f"{node} already belongs to a cluster; to found a new one, all nodes must be empty"
             )
+        elif self._admission.cluster_id:
+            return _unfinished(node)
         elif contact := self._member_in_contact(now):
+            if not self._contact_has_log:
+                return _unfinished(contact)
             detail = (
                 f"{contact} belongs to a cluster, and is in contact with {node}; to bring {node} back "
                 f"into it, run coterie members replace {node}; if most of its nodes have lost their "
@@ -272,3 +280,11 @@ def _refusal(code: str, detail: str) -> Refused:
 
 def _running(node: str) -> Refused:
     return _refusal("init_running", f"another init is in progress at {node}; wait for its result")
+
+
+def _unfinished(node: str) -> Refused:
+    detail = (
+        f"{node} has joined a cluster, and waits for its log; if the node that founded it has lost its "
+        "data, start all nodes with empty data folders"
+    )
+    return _refusal("init_running", detail)

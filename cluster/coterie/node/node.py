@@ -571,6 +571,9 @@ class Node:
             cluster_id=self.cluster_id,
             memory=self._memory,
             voters=() if members is None else members.voters,
+            refusals={
+                p: r for p, r in self._admission.refusals.items() if p in self._peers.not_connected
+            },
         )
 
     @property

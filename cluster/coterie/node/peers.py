@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from coterie.node.capacity import Report
 from coterie.wire.frames import Status, Storage
@@ -54,6 +54,7 @@ class ClusterStatus:
 
     memory: used share of the memory limit of this node.
     voters: the members that count in majorities, also if they are lost.
+    refusals: why a handshake was refused, for members that are not connected.
     """
 
     cluster: str
@@ -72,6 +73,7 @@ class ClusterStatus:
     cluster_id: str | None = None
     memory: float = 0.0
     voters: tuple[str, ...] = ()
+    refusals: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def missing_connections(self) -> list[tuple[str, str]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -32,9 +32,9 @@ from coterie.replication.backups import (
 from coterie.replication.base import MEMBERS, REGULAR
 from coterie.replication.disk import LOCK_NAME
 from coterie.replication.engine import FirstState
-from coterie.replication.identity import Identity
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import SnapshotStore
+from coterie.replication.identity import Identity, IdentityMismatch
+from coterie.replication.journal import Journal, JournalCorrupt
+from coterie.replication.snapshots import SnapshotCorrupt, SnapshotStore
 from coterie.wire import batch, snapshot
 from coterie.wire.frames import SnapshotHead
 from coterie.wire.members import decode_members
@@ -218,20 +218,35 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
     """Write a backup of the data folder with the newest log, including its last entries.
 
     Raises:
-        FolderUnusable: a folder is in use, has no data, or belongs to another cluster than the others.
-        JournalCorrupt, SnapshotCorrupt, IdentityMismatch, OSError: a folder is damaged.
+        FolderUnusable: a folder is in use, is damaged, has no data, or belongs to another cluster than the
+            others.
     """
     ends, clusters = {}, {}
     for folder in folders:
-        saved = SavedFolder(folder)
-        ends[folder], clusters[saved.cluster_id()] = saved.end, folder
+        with _reading(folder):
+            saved = SavedFolder(folder)
+            ends[folder], clusters[saved.cluster_id()] = saved.end, folder
     clusters.pop(None, None)
     if len(clusters) > 1:
         named = " and ".join(map(str, clusters.values()))
         raise FolderUnusable(f"{named} belong to different clusters; use the folders of one")
     # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
-    info, machine = SavedFolder(max(ends, key=ends.__getitem__)).replay()
+    newest = max(ends, key=ends.__getitem__)
+    with _reading(newest):
+        info, machine = SavedFolder(newest).replay()
     write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
+
+
+@contextlib.contextmanager
+def _reading(folder: Path) -> Iterator[None]:
+    """Name the folder in the errors of the block."""
+    try:
+        yield
+    except (IdentityMismatch, JournalCorrupt, SnapshotCorrupt, ValueError) as error:
+        raise FolderUnusable(
+            f"{folder}: the folder cannot be read; leave it out, and use those of other nodes, or a "
+            f"backup\nIts node would report: {error}"
+        ) from error
 
 
 class SavedFolder:

@@ -108,6 +108,8 @@ class Admission:
         level: feature level of the cluster.
         peers: the latest accepted hello of each node.
         refused_by: why peers refuse this node, by their names.
+        refusals: by peer, why the last handshake was refused, by either side.
+        reached: the peers that this node has dialled successfully.
         contact: while this node belongs to no cluster, the latest member of one that it has met.
         committed: term and index of the last entry that this node or a peer knows to be committed.
         on_change: called when the open connections must be checked again.
@@ -132,6 +134,8 @@ class Admission:
         self.level = 1
         self.peers: dict[str, PeerHello] = {}
         self.refused_by: dict[str, PeerRefusal] = {}
+        self.refusals: dict[str, str] = {}
+        self.reached: set[str] = set()
         self.contact: PeerHello | None = None
         self.committed = 0, 0
         self.on_change: Callable[[], None] = lambda: None
@@ -194,11 +198,20 @@ class Admission:
             if self.identity.knows_starts:
                 self.identity.learn_start(peer.identity, peer.start)
             self.peers[peer.node] = peer
+            if own is not None:
+                self.reached.add(peer.node)
             if peer.cluster_id == self.cluster_id:
                 self.committed = max(self.committed, peer.committed)
-        elif refusal.reason in (Reason.IDENTITY, Reason.START):
-            self._lost[peer.node] = self._identity_of(peer.node)
+        elif peer.identity:
+            self.refusals[peer.node] = f"{self.node} refused it: {refusal.detail}"
+            if refusal.reason in (Reason.IDENTITY, Reason.START):
+                self._lost[peer.node] = self._identity_of(peer.node)
         return refusal
+
+    def note_refusal(self, peer: str, refusal: PeerRefusal) -> None:
+        """Remember that a peer has refused this node."""
+        self.refused_by[peer] = refusal
+        self.refusals[peer] = f"it refused {self.node}: {refusal.detail}"
 
     def check(self, peer: PeerHello, own: PeerHello | None) -> PeerRefusal | None:
         """Return why a connection is not allowed, or no longer; None if it is.
@@ -314,6 +327,7 @@ class Admission:
         """
         identity, name = self.identity, sender.node
         self.refused_by.pop(name, None)
+        self.refusals.pop(name, None)
         if not self._is_other_folder(sender):
             self._lost.pop(name, None)
         if not self.cluster_id and sender.cluster_id:
@@ -396,7 +410,6 @@ class Probe(Admission):
         self, cluster: str, node: str, secrets: Sequence[bytes], acknowledged: Acknowledged
     ) -> None:
         self.secrets = secrets
-        self.refused_by = {}
         self._hello = PeerHello(
             cluster=cluster, node=node, identity="", start="", acknowledged=acknowledged
         )
@@ -407,6 +420,9 @@ class Probe(Admission):
 
     def meet(self, peer: PeerHello) -> None:
         """Learn nothing."""
+
+    def note_refusal(self, peer: str, refusal: PeerRefusal) -> None:
+        """Ignore it."""
 
     def admit(self, peer: PeerHello, own: PeerHello | None = None) -> PeerRefusal:
         """Refuse the peer."""

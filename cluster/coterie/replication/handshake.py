@@ -249,7 +249,7 @@ class Dialler(_Side):
         if is_proven:
             self._admission.meet(self._decode(fields, PeerHello))
         refusal = PeerRefusal(reason, _DESCRIPTIONS[reason], is_proven)
-        self._admission.refused_by[self._target] = refusal
+        self._admission.note_refusal(self._target, refusal)
 
     def _enter(self, body: bytes, whole: bytes) -> None:
         mac, fields = body[:_MAC_BYTES], body[_MAC_BYTES:]
