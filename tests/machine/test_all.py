@@ -24,7 +24,9 @@ from tests.walks import scaled, walk_rng
 
 ENTRIES = 150
 WALKS = scaled(12)
-MEMORY = frozenset(("machine", "left places", "asked", "origins", "answers", "keys", "end"))
+MEMORY = frozenset(
+    ("machine", "left places", "asked", "origins", "answers", "keys", "receivers", "end")
+)
 """Records of requests. Their outcomes can refer to objects that have ended."""
 
 Tables = dict[str, list[Any]]
@@ -277,6 +279,7 @@ LOW_LIMITS = {
     "TASKS_PER_WORKER_MAX": 2,
     "WORKERS_PER_POOL_MAX": 2,
     "PARKED_MAX": 6,
+    "REPEATED_GRANTS_MAX": {2: 2},
     "PLACE_KEPT_MS": 40,
     "LEFT_PLACES_MAX": 3,
     "LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX": 1,

@@ -389,9 +389,8 @@ class TestKeys:
         """At level 2, the oldest key of the principal with the most keys is dropped."""
         monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 6)
         drive = Drive(Machine(level=level))
-        (session,) = drive.open(1000)
         for key in ("1 ann", "2 ann", "3", *(f"{number} bob" for number in range(10)), "4 ann"):
-            drive.ask(KeepAlive(session), key=key, fingerprint=b"f")
+            drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
             drive = Drive(Machine.load(drive.machine.dump()))
             drive.seqs["n1", 1] = 100 + drive.machine.index
         kept = {
@@ -406,9 +405,8 @@ class TestKeys:
         """The principal with the most bytes loses its oldest key, even if another one has more keys."""
         monkeypatch.setattr(limits, "IDEMPOTENCY_BYTES_MAX", 3_000)
         drive = Drive(Machine(level=2))
-        (session,) = drive.open(1000)
         for number in range(5):
-            drive.ask(KeepAlive(session), key=f"{number} ann", fingerprint=b"f")
+            drive.ask(PutJob("other", b""), key=f"{number} ann", fingerprint=b"f")
         for number in range(5):
             drive.ask(PutJob("mail", b"x" * 1_000))
             drive.ask(ReserveJobs(("mail",)), key=f"{number} bob", fingerprint=b"f")

@@ -11,7 +11,13 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from coterie.api.base import Command, Outcome, Queued, Void, Withdrawn
+from msgspec.structs import replace
+
+from coterie.api.base import Command, GrantEnded, Outcome, Queued, Void, Withdrawn
+from coterie.api.batch import Batched
+from coterie.api.indirect import Undo
+from coterie.api.jobs import OneReserved, Reserved
+from coterie.api.semaphores import UnitsGranted
 from coterie.api.sessions import SessionClosed, SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.api.tasks import Work, Worked
 from coterie.errors import CoterieError
@@ -51,6 +57,24 @@ class Lease:
     deadline_ms: int
     asked_us: int
     served: tuple[int, int]
+
+
+def _is_repeat(first: Outcome, again: Outcome) -> bool:
+    """Return whether an outcome is the first one, except for grants and times that have ended."""
+    match first, again:
+        case Batched(), Batched():
+            return all(map(_is_repeat, first.outcomes, again.outcomes))
+        case _, GrantEnded(kind, name, token):
+            return (kind, name, token) in first.granted()
+        case Reserved(), Reserved():
+            jobs = [replace(one, ttr_ms=0) for one in first.jobs]
+            return all(replace(one, ttr_ms=0) in jobs for one in again.jobs)
+        case OneReserved(), OneReserved():
+            return _is_repeat(Reserved((first.reservation,)), Reserved((again.reservation,)))
+        case UnitsGranted(), UnitsGranted():
+            return again.units <= first.units and replace(again, units=first.units) == first
+    times = {field: getattr(first, field) for field in first.countdowns}
+    return type(again) is type(first) and replace(again, **times) == first
 
 
 class Timeline:
@@ -232,16 +256,22 @@ class Timeline:
         for group in batch.groups:
             for request in group.requests:
                 name = RequestId(group.origin.node, group.origin.boot, request.seq)
-                self._commands.setdefault(name, request.command)
-                if request.key is not None:
+                command = request.command
+                self._commands.setdefault(
+                    name, command.command if isinstance(command, Undo) else command
+                )
+                is_renewal = command is not None and command.renews and self.machine.core.level >= 2
+                if request.key is not None and not is_renewal:
                     self._keys[name] = request.key, request.applied
         now_ms = self.machine.now_ms
         expired = self._expire(now_ms)
         closed: set[str] = set()
         tokens: dict[int, object] = {}
         fresh, queued, left, working = self._sort(index, answers)
+        opened = {one.session for _, _, one in fresh if isinstance(one, SessionOpened)}
         for request_id, session in working:
-            self._renew(index, session, now_ms, request_id)
+            if session not in opened:
+                self._renew(index, session, now_ms, request_id)
         for request_id, _, outcome in fresh:
             if isinstance(outcome, SessionOpened):
                 tokens[outcome.token] = outcome
@@ -292,7 +322,7 @@ class Timeline:
         """Return new outcomes without repeats, and started and abandoned waits.
 
         Also return new requests for tasks with their sessions. Such a request renews the session
-        when it arrives, even if it has to wait.
+        when it arrives, even if it has to wait. So does a repeated request to open a session.
         """
         working: list[tuple[RequestId, str]] = []
         fresh: list[NewOutcome] = []
@@ -343,11 +373,23 @@ class Timeline:
                     working.append((request, outcome.session))
                 if key is not None:
                     self._by_key[key] = outcome, index
-            elif first != outcome:
-                self._complain(
-                    "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
-                )
+            else:
+                working += self._repeated(index, request, first, outcome)
         return fresh, queued, left, working
+
+    def _repeated(
+        self, index: int, request: RequestId, first: Outcome, outcome: Outcome
+    ) -> list[tuple[RequestId, str]]:
+        """Check the outcome of a request with a known key, and return the session that it renews."""
+        is_current = self.machine.core.level >= 2
+        if not (_is_repeat(first, outcome) if is_current else first == outcome):
+            key = self._keys[request][0]
+            self._complain(
+                "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
+            )
+        if is_current and isinstance(outcome, SessionOpened):
+            return [(request, outcome.session)]
+        return []
 
     def _began_to_wait(self, request: RequestId) -> bool:
         """Return whether a request started a new wait in this entry, instead of joining an old one."""

@@ -14,6 +14,7 @@ from msgspec import Meta
 from coterie.api.base import (
     OBJECT_MEMORY_MAX,
     Command,
+    GrantId,
     NotFound,
     NotHolder,
     Occupied,
@@ -73,6 +74,9 @@ class BarrierEntered(Outcome, frozen=True, tag=160):
     session: str
     token: Token
     size: int
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("barrier", self.name, self.token),)
 
 
 class BarrierLeft(Outcome, frozen=True, tag=161):

@@ -6,7 +6,17 @@ import math
 from collections.abc import Iterable, Mapping
 from functools import cache
 from types import ModuleType, NoneType
-from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    ClassVar,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
@@ -50,6 +60,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         since, newer: the feature level that added the command, and those that added fields later; see
             `api/levels.py`.
         is_urgent: it keeps or ends a lease, so it comes before others in the log.
+        renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
         memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
             more than this share of its free disk space; see `node/capacity.py`.
         verb: the right that a client needs; "admin" to configure objects.
@@ -60,6 +71,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     texts: ClassVar[tuple[str, ...]] = _Texts()  # type: ignore[assignment]  # a descriptor
     internal: ClassVar[tuple[str, ...]] = ()
     is_urgent: ClassVar[bool] = False
+    renews: ClassVar[bool] = False
     memory_max: ClassVar[float] = math.inf
     verb: ClassVar[Verb] = "use"
 
@@ -81,6 +93,14 @@ class Abandon(Command, frozen=True, tag=7):
     seq: Count
 
 
+class GrantId(NamedTuple):
+    """A grant: the kind and name of its object, and its fencing token."""
+
+    kind: str
+    name: str
+    token: int
+
+
 class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base of all outcomes. The integer tag is its number in snapshots: never reuse one.
 
@@ -91,6 +111,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
         http_statuses: every HTTP status that the response can have. 204 has no body.
         internal: fields that are not in the response.
         flatten: field that is not a member of the response, but whose members are.
+        countdowns: fields with a remaining time, which has decreased when a request is repeated.
         since, newer: as for commands.
     """
 
@@ -99,6 +120,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     http_statuses: ClassVar[tuple[int, ...]] = (200,)
     internal: ClassVar[tuple[str, ...]] = ()
     flatten: ClassVar[str | None] = None
+    countdowns: ClassVar[tuple[str, ...]] = ()
 
     @property
     def http_status(self) -> int:
@@ -116,6 +138,10 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def changed_nothing(self) -> bool:
         """Whether a repeat under the same Idempotency-Key may be tried again."""
         return False
+
+    def granted(self) -> tuple[GrantId, ...]:
+        """Return the grants that the response gives to the client."""
+        return ()
 
 
 def declared(kind: type[S], *modules: ModuleType) -> tuple[type[S], ...]:
@@ -268,6 +294,23 @@ class NotHolder(Refusal, frozen=True, tag=12):
     def detail(self) -> str:
         by = f" by session {self.session}" if self.session else ""
         return f'{self.kind} "{self.name}" is not held{by}; acquire it first'
+
+
+class GrantEnded(Refusal, frozen=True, tag=180):
+    """The request was granted earlier, but the grant has ended since."""
+
+    since: ClassVar[int] = 2
+    code: ClassVar[str] = "grant_ended"
+
+    kind: str
+    name: str
+    token: Token
+
+    def detail(self) -> str:
+        return (
+            f'{self.kind} "{self.name}": the grant with token {self.token} has ended; request it '
+            "again with a new Idempotency-Key"
+        )
 
 
 class QueueFull(Refusal, frozen=True, tag=13):

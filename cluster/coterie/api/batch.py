@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar
 import msgspec
 
 from coterie.api import base, limits
-from coterie.api.base import Command, Outcome, Queued, Refusal, Void, declared
+from coterie.api.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
 from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.tasks import Work
@@ -60,6 +60,10 @@ class Batch(Command, frozen=True, tag=150):
         return min(command.memory_max for command in self.commands)
 
     @property
+    def renews(self) -> bool:  # type: ignore[override]  # that of its commands
+        return all(command.renews for command in self.commands)
+
+    @property
     def work(self) -> int:
         return sum(command.work for command in self.commands)
 
@@ -92,6 +96,9 @@ class Batched(Outcome, frozen=True, tag=150):
     @property
     def changed_nothing(self) -> bool:
         return all(outcome.changed_nothing for outcome in self.outcomes)
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return tuple(grant for outcome in self.outcomes for grant in outcome.granted())
 
 
 class BatchRefused(Refusal, frozen=True, tag=151):

@@ -16,6 +16,7 @@ from coterie.api.base import (
     OBJECT_MEMORY_MAX,
     WORK_UNKNOWN,
     Command,
+    GrantId,
     NotFound,
     Occupied,
     Outcome,
@@ -261,6 +262,9 @@ class TurnAccepted(Outcome, frozen=True, tag=57):
     fifo: str
     ticket: str
     token: Token
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("fifo", self.fifo, self.token),)
 
 
 class NotYourTurn(Occupied, frozen=True, tag=58):

@@ -16,6 +16,7 @@ from coterie.api import limits
 from coterie.api.base import (
     DATA_MEMORY_MAX,
     Command,
+    GrantId,
     NotFound,
     Outcome,
     QueueFull,
@@ -210,6 +211,7 @@ class TouchJob(Command, frozen=True, tag=86):
     A reservation that was made for longer is not shortened.
     """
 
+    renews: ClassVar[bool] = True
     is_urgent: ClassVar[bool] = True
 
     job: JobId
@@ -414,6 +416,9 @@ class Reserved(Outcome, frozen=True, tag=81):
     def changed_nothing(self) -> bool:
         return not self.jobs
 
+    def granted(self) -> tuple[GrantId, ...]:
+        return tuple(GrantId("job", str(one.job), one.token) for one in self.jobs)
+
 
 class OneReserved(Outcome, frozen=True, tag=82):
     """The job is reserved."""
@@ -421,6 +426,9 @@ class OneReserved(Outcome, frozen=True, tag=82):
     flatten: ClassVar[str] = "reservation"
 
     reservation: Reservation
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return Reserved((self.reservation,)).granted()
 
 
 class JobMoved(Outcome, frozen=True, tag=83):
@@ -457,6 +465,8 @@ class Cancelled(Outcome, frozen=True, tag=86):
     exist. `job` is null if no job has the key.
     """
 
+    countdowns: ClassVar[tuple[str, ...]] = ("expires_in_ms",)
+
     job: JobId | None
     cancelled: bool
     state: Literal["gone", "reserved"]
@@ -487,6 +497,8 @@ class JobKicked(Outcome, frozen=True, tag=88):
 
 class TubePaused(Outcome, frozen=True, tag=89):
     """The tube is paused for `resumes_in_ms`, or not paused."""
+
+    countdowns: ClassVar[tuple[str, ...]] = ("resumes_in_ms",)
 
     tube: str
     resumes_in_ms: Ms

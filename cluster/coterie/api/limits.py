@@ -181,3 +181,6 @@ META_BYTES_MAX = 16 * 1024
 
 RECORDS_PER_ROW_MAX = 1_000
 """Records in one row of a snapshot."""
+
+REPEATED_GRANTS_MAX = {2: 10_000}
+"""Grants for which the cluster counts how many requests have received them."""

@@ -16,6 +16,7 @@ from coterie.api import limits
 from coterie.api.base import (
     OBJECT_MEMORY_MAX,
     Command,
+    GrantId,
     NotHolder,
     Occupied,
     Outcome,
@@ -174,6 +175,9 @@ class LockGranted(Outcome, frozen=True, tag=7):
     def mode(self) -> Mode:
         return mode_of(self.shared)
 
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("lock", self.name, self.token),)
+
 
 class LockHeld(Occupied, frozen=True, tag=9):
     """The lock is held.
@@ -236,6 +240,9 @@ class LocksGranted(Outcome, frozen=True, tag=30):
 
     locks: tuple[GrantedLock, ...]
     session: str
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return tuple(GrantId("lock", lock.name, lock.token) for lock in self.locks)
 
 
 class LocksHeld(Occupied, frozen=True, tag=31):

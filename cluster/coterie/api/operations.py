@@ -25,7 +25,7 @@ import msgspec
 
 from coterie import durations
 from coterie.api import limits
-from coterie.api.base import SESSION_GONE, Command, Outcome, Refusal, Withdrawn
+from coterie.api.base import SESSION_GONE, Command, GrantEnded, Outcome, Refusal, Withdrawn
 from coterie.api.fields import DURATION_SCHEMA, TEXT_PATTERN, Duration, Token
 
 PAGE_MAX: Final = 1000
@@ -111,6 +111,8 @@ def write(
     method, path = call.split(" ")
     if "session" in command.__struct_fields__:
         refusals = (*SESSION_GONE, *refusals)
+    if outcome.granted is not Outcome.granted and not command.renews:
+        refusals = (*refusals, GrantEnded)
     if "wait_ms" in command.__struct_fields__:
         query, refusals = (WAIT, *query), (*refusals, Withdrawn)
     return Operation(

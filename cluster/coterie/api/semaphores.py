@@ -16,6 +16,7 @@ from coterie.api.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
     Command,
+    GrantId,
     NotFound,
     NotHolder,
     Occupied,
@@ -146,6 +147,9 @@ class UnitsGranted(Outcome, frozen=True, tag=22):
     session: str
     token: Token
     units: int
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("semaphore", self.name, self.token),)
 
 
 class UnitsReleased(Outcome, frozen=True, tag=23):

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import OBJECT_MEMORY_MAX, SESSION_GONE, Command, Outcome, QueueFull
+from coterie.api.base import OBJECT_MEMORY_MAX, SESSION_GONE, Command, GrantId, Outcome, QueueFull
 from coterie.api.fields import Duration, LengthMs, Ms, Name, SessionId, Token
 from coterie.api.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
 
@@ -70,6 +70,7 @@ class OpenSessionBody(Body, frozen=True):
 class KeepAlive(Command, frozen=True, tag=2):
     """Renew a session for its whole TTL."""
 
+    renews: ClassVar[bool] = True
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
@@ -78,6 +79,7 @@ class KeepAlive(Command, frozen=True, tag=2):
 class KeepAliveMany(Command, frozen=True, tag=3):
     """Renew several sessions in one step."""
 
+    renews: ClassVar[bool] = True
     is_urgent: ClassVar[bool] = True
 
     sessions: Annotated[tuple[SessionId, ...], Meta(max_length=limits.SESSIONS_PER_KEEPALIVE_MAX)]
@@ -117,6 +119,9 @@ class SessionOpened(Outcome, frozen=True, tag=1):
     @property
     def location(self) -> str:
         return f"/v1/sessions/{self.session}"
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("session", self.session, self.token),)
 
 
 class SessionRenewed(Outcome, frozen=True, tag=2):

@@ -15,6 +15,7 @@ from coterie.api.base import (
     DATA_MEMORY_MAX,
     WORK_UNKNOWN,
     Command,
+    GrantId,
     NotFound,
     Outcome,
     QueueFull,
@@ -155,6 +156,8 @@ class Work(Command, frozen=True, tag=123):
     Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is
     answered. With it, they get them when this worker has released them.
     """
+
+    renews: ClassVar[bool] = True
 
     session: SessionId
     pool: Name
@@ -448,6 +451,9 @@ class Worked(Outcome, frozen=True, tag=123):
     share: int
     tasks: tuple[AssignedTask, ...]
     given_back: tuple[TaskToken, ...]
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return tuple(GrantId("task", self.pool, task.token) for task in self.tasks)
 
 
 class RefusedTask(NamedTuple):

@@ -16,6 +16,7 @@ from coterie.api.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
     Command,
+    GrantId,
     NotFound,
     NotHolder,
     Occupied,
@@ -161,6 +162,9 @@ class TicketIssued(Outcome, frozen=True, tag=40):
             return None
         return f"/v1/resources/{quote(self.name, safe='')}/tickets/{quote(self.ticket, safe='')}"
 
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("ticket", self.name, self.token),)
+
 
 class TicketRevoked(Outcome, frozen=True, tag=41):
     """The ticket was revoked; `claimant` has lost it."""
@@ -183,6 +187,9 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     issuer: str
     data: bytes | None
     is_text: bool | None
+
+    def granted(self) -> tuple[GrantId, ...]:
+        return (GrantId("ticket", self.name, self.token),)
 
 
 class TicketReleased(Outcome, frozen=True, tag=43):

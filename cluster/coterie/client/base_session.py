@@ -353,7 +353,9 @@ class BaseSession:
             if waits[name] < count:
                 for key in [key for key, wanted in acquiring.items() if wanted == name]:
                     self.client._transport().repeat(key)
-        self._holds_revision = found.holds_revision
+        compared = {grant.token for _, grant in held}
+        if all(each._grant is None or each._grant.token in compared for each in self._held):
+            self._holds_revision = found.holds_revision
 
     def _on_revision(self, revision: int, timeout_ms: int) -> None:
         """Compare in the background if other clients have changed what the session holds."""

@@ -16,7 +16,7 @@ from coterie.client.base_session import SESSION_ENDED, BaseSession, LocalLock
 from coterie.client.core import POLL_MS_MOST, ClientClosed, Request, is_refused, new_key, path_of
 from coterie.client.held import Acquirable, Grant, Held
 from coterie.client.payloads import Payload, payload_in, payload_of
-from coterie.client.refusals import LockHeld, Occupied, Withdrawn
+from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
 from coterie.client.renewer import LOG, CancelScope, LeaseRenewer, OnState, call_safely
 from coterie.client.semaphores import Semaphore
 from coterie.durations import Length, ms_of
@@ -121,6 +121,8 @@ class HeldBySession(Acquirable):
             grant = await self._resumed_grant() or await self._request_grant(until_ms, local_locks)
             self._grant, self._local_locks, self._why_lost = grant, local_locks, None
             self.session._held.add(self)
+            # A comparison before the response arrived may have missed the end of the grant.
+            self.session._holds_revision = -1
             try:
                 # Renewals may have failed during the wait: do not start work in the grace time.
                 await renewer.until_held()
@@ -175,6 +177,9 @@ class HeldBySession(Acquirable):
                 # A node has noticed a broken connection and removed the request from the queue, before the
                 # repeated request arrived.
                 if isinstance(error, Withdrawn) and left_ms > 0:
+                    continue
+                # The grant ended before a repeat of the request got its response.
+                if isinstance(error, GrantEnded):
                     continue
                 # One request cannot wait longer; the next one keeps the queue position.
                 if isinstance(error, Occupied) and all_left_ms > left_ms:

@@ -34,7 +34,7 @@ from coterie.client.held import Grant
 from coterie.client.lease import Lease, Renewal
 from coterie.client.objects import BaseObject
 from coterie.client.payloads import Payload, payload_in, payload_of
-from coterie.client.refusals import Withdrawn
+from coterie.client.refusals import GrantEnded, Withdrawn
 from coterie.client.renewer import LOG, LeaseRenewer, OnState, Owner, call_safely
 from coterie.client.service import GRACE, Handler, first_of
 from coterie.durations import Length, ms_of, spell
@@ -453,7 +453,7 @@ async def reserve(
         response = await client._long_poll(
             request, on_unknown=lambda sent: client._in_background(_release_unknown(client, sent))
         )
-    except Withdrawn:
+    except (Withdrawn, GrantEnded):
         return []
     bodies = response.body["jobs"]
     try:
@@ -476,12 +476,8 @@ async def _reserved(
         except CoterieError:
             # It is released after its TTR. That is better than two workers with the same job.
             return None
-        lease = Lease(
-            body["ttr_ms"],
-            sent_ms=renewal.sent_ms,
-            expires_in_ms=renewal.expires_in_ms,
-            margin_ms_max=MARGIN_MS_MAX,
-        )
+        # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
+        lease = Lease(renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX)
     return Job(client, body, lease, on_state)
 
 

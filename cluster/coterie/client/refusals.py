@@ -299,6 +299,16 @@ class NotHolder(KnownRefusal):
     kind: str
 
 
+class GrantEnded(KnownRefusal):
+    """The request was granted earlier, but the grant has ended since."""
+
+    code = "grant_ended"
+    words = ("kind", "name", "token")
+    kind: str
+    name: str
+    token: int
+
+
 class QueueFull(KnownRefusal):
     """A limit of the cluster is reached.
 
@@ -745,6 +755,7 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         SessionExpired,
         StaleToken,
         NotHolder,
+        GrantEnded,
         QueueFull,
         Withdrawn,
         IdempotencyKeyReused,

@@ -34,6 +34,7 @@ from coterie.gateway.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, W
 from coterie.http import browsers
 from coterie.http.connection import Connection
 from coterie.http.heads import BadHead, RequestHead
+from coterie.machine.undo import undo
 from coterie.node.pending import Reply, RequestAnswered
 from coterie.replication.backups import BackupInvalid
 from coterie.telemetry import logs
@@ -321,6 +322,7 @@ class ApiExchange:
         "_needs",
         "_plan",
         "_principal",
+        "_reply",
         "_request",
         "_started",
         "_task",
@@ -338,6 +340,7 @@ class ApiExchange:
         self._lane: Lane | None = None
         self._request: ParsedRequest | None = None
         self._handle: int | None = None
+        self._reply: Reply | None = None
         self._task: asyncio.Task[None] | None = None
         # For the audit log.
         self._principal = ANYBODY
@@ -368,7 +371,8 @@ class ApiExchange:
                 if key is not None:
                     check_key(key)
                     fingerprint = fingerprint_of(route, command)
-                    key = request.principal.own_key(key)
+                    # A renewal must be executed again, even by a cluster at feature level 1.
+                    key = None if command.renews else request.principal.own_key(key)
                 if route.seal is not None:
                     command = route.seal(command, request.principal.mark)
             if plan.is_guarded and self._context.principals.is_on:
@@ -415,11 +419,16 @@ class ApiExchange:
         else:
             self.start(body, own, is_current=True)
 
-    def abandon(self) -> None:
-        """Stop: the client has disconnected."""
+    def abandon(self, *, is_cancelled: bool = False) -> None:
+        """Stop: the client has disconnected, or has cancelled the request and wants no grant."""
         self.is_abandoned = True
+        node, reply = self._context.node, self._reply
         if self._handle is not None:
-            self._context.node.abandon(self._handle)
+            node.abandon(self._handle, is_cancelled=is_cancelled)
+        if is_cancelled and isinstance(reply, RequestAnswered) and reply.outcome is not None:
+            # The node has replied, but the response was not sent yet.
+            for command in undo(reply.outcome, level=node.machine.level, has_key=True):
+                node.issue(command)
         if self._task is not None:
             self._task.cancel()
         self._count(CLIENT_GONE_STATUS)
@@ -466,6 +475,7 @@ class ApiExchange:
 
     def _on_reply(self, reply: Reply) -> None:
         if self._request is None:
+            self._reply = reply
             self._plan.site.reply(self, reply)
         else:
             self._plan.site.defer(self, partial(self.answer, reply))

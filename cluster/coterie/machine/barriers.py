@@ -135,6 +135,7 @@ class Barriers(Primitive):
             EnterBarrier: self.enter,
             LeaveBarrier: self.leave_round,
         }
+        self.refreshers = {BarrierEntered: self._refresh}
         self.tables = (
             Table("barriers", _BarrierRecord, self._dump_barriers, self._load_barriers),
             Table("barrier members", _MemberRecord, self._dump_members, self._load_members),
@@ -158,6 +159,7 @@ class Barriers(Primitive):
             return BarrierSizeDiffers(name, command.size, barrier.size)
         member = barrier.members.get(session.id)
         if member is not None and not member.has_left:
+            core.granted_again(member.token)
             return BarrierEntered(name, session.id, member.token, barrier.size)
         if (refusal := core.no_room(session)) is not None:
             return refusal
@@ -288,6 +290,12 @@ class Barriers(Primitive):
         return BarrierView(name, barrier.size, barrier.inside, members, waiters)
 
     # Rounds.
+
+    def _refresh(self, entered: BarrierEntered) -> Outcome | None:
+        session = self._core.sessions.get(entered.session)
+        if session is None or session.owned.get(_owned(entered.name)) != entered.token:
+            return None
+        return None if self._by_name[entered.name].members[session.id].has_left else entered
 
     def _are_there(self, barrier: Barrier, count: int) -> bool:
         """Return whether this number of live sessions wait to enter."""

@@ -21,7 +21,7 @@ from coterie.machine.names import Sorted
 from coterie.machine.parked import KeptPosition, KeptPositions, Parked, QueueEntry
 from coterie.machine.primitive import Primitive
 from coterie.machine.quotas import Quotas
-from coterie.machine.requests import RequestMemory
+from coterie.machine.requests import Receivers, RequestMemory
 from coterie.machine.sessions import Session, Sessions
 from coterie.machine.tokens import Tokens
 
@@ -67,6 +67,7 @@ class Core:
         self.expiries = Deadlines()
         self.wall_deadlines = Deadlines()
         self.requests = RequestMemory()
+        self.receivers = Receivers()
         self.sessions = Sessions(self.tokens, self.position)
         self.answers: list[RequestOutcome] = []
         self.events: list[Event] = []
@@ -152,6 +153,10 @@ class Core:
         ):
             self.end_budget -= 1
             self.end_later(session)
+            more = (("why", why),)
+            self.events.append(
+                Event("ending", "session", session.id, session.id, session.token, more)
+            )
         else:
             self.end_budget -= 1 + things
             self.expiries.disarm(session)
@@ -271,8 +276,18 @@ class Core:
         """Resolve all requests that wait in an entry, which has been removed from its queue."""
         if place.session is not None:
             self._owner(place).unstand(place)
+        further = -1
         for parked in place.parked.values():
             self._tell(parked, outcome)
+            further += len(parked.requests)
+        if further > 0:
+            for grant in outcome.granted():
+                self.granted_again(grant.token, further)
+
+    def granted_again(self, token: int, number: int = 1) -> None:
+        """Note that further requests receive a grant, so that a cancel of one does not undo it."""
+        if self.level >= 2:
+            self.receivers.add(token, number, self.at_level(limits.REPEATED_GRANTS_MAX))
 
     def wait_ended(self, parked: Parked) -> None:
         """Resolve a wait that timed out. If it was the last one of its entry, remove the entry."""

@@ -26,6 +26,7 @@ from coterie.api.base import (
     Withdrawn,
 )
 from coterie.api.batch import Batch, Batched
+from coterie.api.indirect import Undo
 from coterie.api.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.sessions import (
     CloseSession,
@@ -50,7 +51,8 @@ from coterie.machine.jobs.jobs import Jobs
 from coterie.machine.jobs.tubes import DELAYED, RESERVED
 from coterie.machine.locks.locks import Locks
 from coterie.machine.parked import Parked
-from coterie.machine.primitive import Check, Handler, Primitive
+from coterie.machine.primitive import Check, Handler, Primitive, Refresh
+from coterie.machine.repeats import Repeats
 from coterie.machine.requests import OriginOutcomes
 from coterie.machine.rooms import Rooms
 from coterie.machine.semaphores import Semaphores
@@ -116,6 +118,7 @@ class Machine:
         index: of the last entry that was applied or skipped.
         level: feature level of the cluster for the next entry.
         history: the latest events, which are not part of the state.
+        refreshers: by type of outcome, for those that contain grants.
         checks: by type of command, for those that an atomic batch can contain.
     """
 
@@ -151,12 +154,14 @@ class Machine:
         core.add(self.primitives)
         self.history = EventLog()
         self.checks: dict[type[Command], Check] = {}
+        self.refreshers: dict[type[Outcome], Refresh] = {SessionOpened: self._open_again}
         self._handlers: dict[type[Command], Handler] = {
             OpenSession: self._open_session,
             KeepAlive: self._keep_alive,
             KeepAliveMany: self._keep_alive_many,
             CloseSession: self._close_session,
             Abandon: self._abandon,
+            Undo: self._undo,
             RaiseLevel: self._raise_level,
         }
         self._timers: dict[int, Callable[[Any], None]] = {
@@ -167,6 +172,8 @@ class Machine:
             self._handlers.update(primitive.handlers)
             self._timers.update(primitive.timers)
             self.checks.update(primitive.checks)
+            self.refreshers.update(primitive.refreshers)
+        self._repeats = Repeats(core, self._handlers, self.refreshers)
         self._handlers[Batch] = Batches(core, self._handlers, self.checks).carry_out
 
     @property
@@ -207,6 +214,8 @@ class Machine:
         core.left.forget_old(core.now_ms)
         for group in batch.groups:
             self._apply_group(group)
+        if core.level < 2 <= self.level:
+            core.receivers.unknown_until = core.tokens.last
         if core.events:
             self.history.add(index, core.events)
         self.running_digest = digest.after_entry(
@@ -371,14 +380,19 @@ class Machine:
 
     def _first_answer(self, request_id: RequestId, request: LogRequest) -> Outcome | Parked:
         command, key = request.command, request.key
-        self.core.key = key
         if command is None:
             return _UNDECODABLE
+        if key is not None and command.renews and self.core.level >= 2:
+            key = None
+        self.core.key = key
         answer: Outcome | Parked | None = None
         if key is not None and (found := self.requests.find_key(key, request.applied)) is not None:
             fingerprint, answer = found
             if fingerprint != request.fingerprint:
                 return KeyReused(key)
+            if isinstance(answer, Outcome) and self.core.level >= 2:
+                age_ms = self.core.now_ms - self.requests.keys[key].settled_ms
+                return self._repeats.outcome(command, request_id, answer, age_ms)
         if answer is None:
             answer = self._handlers[type(command)](command, request_id)
             if type(answer) is Parked:
@@ -413,6 +427,14 @@ class Machine:
         core.expiries.arm(SESSION_ENDS, session.token, session)
         core.events.append(Event("opened", "session", session.id, session.id, session.token))
         return SessionOpened(session.id, session.ttl_ms, session.token)
+
+    def _open_again(self, opened: SessionOpened) -> Outcome | None:
+        """Renew the session of a repeated request, because its client counts the whole TTL from now."""
+        session = self.sessions.get(opened.session)
+        if session is None:
+            return None
+        session.renew(self.core.now_ms)
+        return opened
 
     def _keep_alive(self, command: KeepAlive, _: RequestId) -> Outcome:
         session = self.sessions.get(command.session)
@@ -455,8 +477,13 @@ class Machine:
         elif known is None and memory.ack <= command.seq < request_id.seq:
             # The request itself arrives later, and must not wait then.
             memory.by_seq[command.seq] = _WITHDRAWN
-        # A grant stays: a repeat with the same key gets its token, or it ends with the session.
+        # A grant stays, unless the node undoes it.
         return _ABANDONED
+
+    def _undo(self, undo: Undo, request_id: RequestId) -> Outcome | Parked:
+        if not self.core.receivers.remove(undo.token):
+            return _ABANDONED
+        return self._handlers[type(undo.command)](undo.command, request_id)
 
     def _raise_level(self, command: RaiseLevel, _: RequestId) -> Outcome:
         if command.level > self.newest:

@@ -18,6 +18,9 @@ from coterie.machine.sessions import Owned, Session
 Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
 """Executes a command. If it waits, return the result of `Core.park`."""
 
+Refresh: TypeAlias = Callable[[Any], "Outcome | None"]
+"""Returns a stored outcome as it is now, for a repeated request; None if its grant has ended."""
+
 Weighed: TypeAlias = Iterator[tuple[int, list[Any]]]
 """Records of a snapshot with their weights; see `weight_of`."""
 
@@ -115,6 +118,7 @@ class Primitive:
         kind: name of the kind, as in ("lock", "orders").
         names: of its objects, sorted. Whatever creates one calls `Core.full` before.
         handlers: by type of command.
+        refreshers: by type of outcome, for those that contain grants; see `repeats.py`.
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
         tables: of its snapshot.
         checks: by type of command, for those that an atomic batch can contain.
@@ -123,6 +127,7 @@ class Primitive:
     kind: str
     names: Sorted
     handlers: Mapping[type[Command], Handler]
+    refreshers: Mapping[type[Outcome], Refresh] = {}
     timers: Mapping[int, Callable[[Any], None]] = {}
     tables: tuple[Table, ...]
     checks: Mapping[type[Command], Check] = {}

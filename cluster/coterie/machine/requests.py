@@ -13,6 +13,7 @@ the most loses its oldest key, so that one client cannot push out the keys of ot
 the principal to a key after a space, which the keys of clients cannot contain. An outcome that changed
 nothing, such as a refusal, is repeated only for copies of the request that were sent before it: a
 client that repeats the request later gets a new attempt. Keys that begin with FINAL keep any outcome.
+From feature level 2, renewals are never answered from storage, and `repeats.py` updates other outcomes.
 Source: Ongaro's thesis 6.3 (linearizable semantics); Lee et al., RIFL (2015).
 """
 
@@ -111,6 +112,36 @@ class Amounts:
                 heapreplace(heap, (-amount, principal))
             else:
                 heappop(heap)
+
+
+class Receivers:
+    """Counts the requests that have received a grant after the first one, by its token.
+
+    A grant is undone only if all of them were cancelled. Only the newest counts are kept.
+
+    Attributes:
+        unknown_until: grants up to this token may have had any number of receivers.
+    """
+
+    __slots__ = ("further", "unknown_until")
+
+    def __init__(self) -> None:
+        self.further: OrderedDict[int, int] = OrderedDict()
+        self.unknown_until = 0
+
+    def add(self, token: int, number: int, most: int) -> None:
+        """Count further receivers of a grant, and keep at most `most` counts."""
+        if token > self.unknown_until:
+            self.further[token] = self.further.get(token, 0) + number
+            if len(self.further) > most:
+                self.unknown_until = max(self.unknown_until, self.further.popitem(last=False)[0])
+
+    def remove(self, token: int) -> bool:
+        """Remove a receiver that was cancelled. Return whether it certainly was the last one."""
+        if further := self.further.get(token):
+            self.further[token] = further - 1
+            return False
+        return token > self.unknown_until
 
 
 class RequestMemory:

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -166,6 +166,7 @@ class Semaphores(Primitive):
             AcquireSemaphore: self.acquire,
             ReleaseSemaphore: self.release,
         }
+        self.refreshers = {UnitsGranted: self._refresh}
         thing = thing_in(KIND, "name")
         self.checks = {
             SetSemaphore: Check(thing, self._would_refuse_to_set),
@@ -384,6 +385,12 @@ class Semaphores(Primitive):
         )
 
     # Implementation.
+
+    def _refresh(self, granted: UnitsGranted) -> Outcome | None:
+        session, name, token = self._core.sessions.get(granted.session), granted.name, granted.token
+        if session is None or _owned(name, token) not in session.owned:
+            return None
+        return replace(granted, units=self.units(name, token))
 
     def _would_refuse_to_set(self, command: SetSemaphore) -> Refusal | None:
         if command.name in self._by_name:

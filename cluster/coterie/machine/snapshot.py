@@ -5,7 +5,7 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
 
     ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
     [kind, records] for "sessions", then the tables of each primitive, then
-    "ending sessions", "waits", "left places", "asked", "origins", "answers", "keys"
+    "ending sessions", "waits", "left places", "asked", "origins", "answers", "keys", "receivers"
     ["end", number of records]
 
 Fields that are newer than the level of the cluster are not written (see `api/levels.py`).
@@ -125,6 +125,15 @@ class _KeyRecord(Record):
     outcome: _StoredOutcome
 
 
+class _ReceiversRecord(Record):
+    """The count of a grant, or with None, the token up to which counts are unknown."""
+
+    since: ClassVar[int] = 2
+
+    token: int
+    further: int | None
+
+
 R = TypeVar("R", bound=Record)
 
 _row_of_wait = row_of(_WaitRecord, arrival="place.arrival")
@@ -180,6 +189,7 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighed
     yield "origins", _OriginRecord, _origins(core)
     yield "answers", _AnswerRecord, _answers(core, level)
     yield "keys", _KeyRecord, _keys(core, level)
+    yield "receivers", _ReceiversRecord, _receivers(core)
 
 
 def _sessions(core: Core) -> Weighed:
@@ -256,6 +266,13 @@ def _keys(core: Core, level: int) -> Weighed:
         )
 
 
+def _receivers(core: Core) -> Weighed:
+    if core.receivers.unknown_until:
+        yield 1, [core.receivers.unknown_until, None]
+    for token, further in core.receivers.further.items():
+        yield 1, [token, further]
+
+
 def _plain(outcome: Outcome, level: int) -> Any:
     return msgspec.to_builtins(levels.plain(outcome, level), builtin_types=(bytes,))
 
@@ -330,6 +347,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
         waits = _load_waits(core, reader, restoring)
         _load_left(core, reader, restoring)
         _load_requests(core, reader, waits)
+        _load_receivers(core, reader, restoring)
     except KeyError as error:
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"
@@ -447,6 +465,15 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
                 size_of(key.outcome),
             )
         )
+
+
+def _load_receivers(core: Core, reader: _Reader, restoring: Restoring) -> None:
+    for record in reader.records("receivers", _ReceiversRecord):
+        restoring.token(record.token)
+        if record.further is None:
+            core.receivers.unknown_until = record.token
+        else:
+            core.receivers.further[record.token] = record.further
 
 
 def _convert(value: Any, kind: Any) -> Any:

@@ -1,27 +1,64 @@
-"""Commands that undo a grant whose client has closed the connection.
+"""Undoing a grant whose response was not delivered.
 
-A node submits them if the client sent no Idempotency-Key with which it could repeat the request. They
-depend on the token of the grant, so they have no effect if it has ended meanwhile. Grants of sessions
-are not undone: they end with the session.
+A node does this if the client has cancelled the request, or has disconnected and sent no Idempotency-Key
+with which it could repeat the request. The commands depend on the token of the grant, so they have no
+effect if it has ended meanwhile. `Undo` also has no effect if another request has received the grant.
 """
 
 from __future__ import annotations
 
+from coterie.api.barriers import BarrierEntered, LeaveBarrier
 from coterie.api.base import Command, Outcome
 from coterie.api.batch import Batched
 from coterie.api.fifos import ReturnTurn, TurnAccepted
+from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved, ReturnJob
+from coterie.api.locks import LockGranted, LocksGranted, ReleaseLock
+from coterie.api.semaphores import ReleaseSemaphore, UnitsGranted
+from coterie.api.tasks import ReleaseTasks, Worked
+from coterie.api.tickets import ReleaseTicket, TicketClaimed
 
 
-def undo(outcome: Outcome) -> tuple[Command, ...]:
-    """Return the commands that undo an outcome; empty for most."""
+def undo(outcome: Outcome, *, level: int = 1, has_key: bool = False) -> tuple[Command, ...]:
+    """Return the commands that undo an outcome; empty for most.
+
+    Args:
+        level: feature level of the cluster.
+        has_key: a repeat of the request may have received the same outcome.
+    """
+    commands: list[Command] = []
+    for one in _releases(outcome):
+        # Without a key, no other request receives a job, and a turn counts its receivers itself.
+        if not has_key and isinstance(one.command, ReturnJob | ReturnTurn):
+            commands.append(one.command)
+        elif level >= Undo.since:
+            commands.append(one)
+    return tuple(commands)
+
+
+def _releases(outcome: Outcome) -> list[Undo]:
     match outcome:
-        case TurnAccepted():
-            return (ReturnTurn(outcome.fifo, outcome.ticket, outcome.token),)
-        case Reserved():
-            return tuple(ReturnJob(one.job, one.token) for one in outcome.jobs)
-        case OneReserved():
-            return (ReturnJob(outcome.reservation.job, outcome.reservation.token),)
-        case Batched():
-            return tuple(command for one in outcome.outcomes for command in undo(one))
-    return ()
+        case LockGranted(name, session, token):
+            return [Undo(token, ReleaseLock(session, name, token))]
+        case LocksGranted(locks, session):
+            return [Undo(one.token, ReleaseLock(session, one.name, one.token)) for one in locks]
+        case UnitsGranted(name, session, token):
+            return [Undo(token, ReleaseSemaphore(session, name, token))]
+        case TicketClaimed(name, ticket, session, token):
+            return [Undo(token, ReleaseTicket(session, name, ticket, token))]
+        case BarrierEntered(name, session, token):
+            return [Undo(token, LeaveBarrier(session, name, token))]
+        case Worked(pool, session, _, tasks):
+            return [
+                Undo(one.token, ReleaseTasks(session, pool, ((one.id, one.token),)))
+                for one in tasks
+            ]
+        case TurnAccepted(fifo, ticket, token):
+            return [Undo(token, ReturnTurn(fifo, ticket, token))]
+        case Reserved(jobs):
+            return [Undo(one.token, ReturnJob(one.job, one.token)) for one in jobs]
+        case OneReserved(one):
+            return [Undo(one.token, ReturnJob(one.job, one.token))]
+        case Batched(outcomes):
+            return [release for single in outcomes for release in _releases(single)]
+    return []

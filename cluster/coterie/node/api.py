@@ -67,9 +67,9 @@ class NodeApi(Protocol):
     def issue(self, command: Command, on_reply: OnReply = ..., /) -> None:
         """Submit an internal command, which is repeated until it is applied."""
 
-    def abandon(self, handle: int, /) -> None:
+    def abandon(self, handle: int, /, *, is_cancelled: bool = False) -> None:
         """Abandon a request because its client has disconnected. If it is parked, it leaves its
-        queue.
+        queue. A grant is undone if the request has no key, or if the client has cancelled it.
         """
 
     def read(self, on_ready: OnReply, *, timeout_ms: int = 10_000) -> None:

@@ -165,7 +165,7 @@ class Node:
         self._fresh: list[int] = []
         self._is_checking_loss = False
         # Parked requests of disconnected clients whose outcome is not certain yet.
-        self._abandoned: set[int] = set()
+        self._abandoned: dict[int, PendingRequest] = {}
         # Outcomes of closes whose sessions are still ending.
         self._closing: dict[int, Outcome] = {}
         self._reads = Reads()
@@ -346,14 +346,14 @@ class Node:
         self._fresh.append(seq)
         self._wake()
 
-    def abandon(self, handle: int) -> None:
+    def abandon(self, handle: int, *, is_cancelled: bool = False) -> None:
         """Abandon a request because its client has disconnected. If it is parked, it leaves its
         queue.
         """
         waiting = self._pending.get(handle)
         if waiting is None:
             return
-        waiting.is_abandoned = True
+        waiting.is_abandoned, waiting.is_cancelled = True, is_cancelled
         waiting.on_reply = _ignore
         if not waiting.sent:
             self._pending.settle(handle)
@@ -901,11 +901,10 @@ class Node:
             waiting = self._pending.settle(seq)
             if waiting is None:
                 if seq in self._abandoned:
-                    self._abandoned.discard(seq)
-                    self._undo(outcome)
+                    self._undo(self._abandoned.pop(seq), outcome)
                 return
-            if waiting.is_abandoned and waiting.request.key is None:
-                self._undo(outcome)
+            if waiting.is_abandoned and waiting.is_final:
+                self._undo(waiting, outcome)
             if kind is Withdrawn and waiting.is_leaving:
                 # The withdrawal is applied, so the request was certainly never granted.
                 waiting.on_reply(
@@ -925,8 +924,8 @@ class Node:
 
     def _abandon(self, seq: int, waiting: PendingRequest | None) -> None:
         """Remove the parked request of a disconnected client from its queue."""
-        if waiting is not None and waiting.request.key is None:
-            self._abandoned.add(seq)
+        if waiting is not None and waiting.is_final:
+            self._abandoned[seq] = waiting
         self._take_out(seq)
 
     def _withdraw(self, seq: int, waiting: PendingRequest) -> None:
@@ -938,13 +937,15 @@ class Node:
     def _take_out(self, seq: int) -> None:
         """End a wait by a command, because replicated queues can only change through the log."""
         # After this command is applied, no outcome of the wait can follow.
-        self.issue(Abandon(seq), lambda _reply: self._abandoned.discard(seq))
+        self.issue(Abandon(seq), lambda _reply: self._forget_abandoned(seq))
 
-    def _undo(self, outcome: Outcome) -> None:
-        """Undo a grant whose client has disconnected, unless its Idempotency-Key lets the client
-        ask again.
-        """
-        for command in undo(outcome):
+    def _forget_abandoned(self, seq: int) -> None:
+        self._abandoned.pop(seq, None)
+
+    def _undo(self, waiting: PendingRequest, outcome: Outcome) -> None:
+        """Undo a grant that its client will never receive."""
+        has_key = waiting.request.key is not None
+        for command in undo(outcome, level=self.machine.level, has_key=has_key):
             self.issue(command)
 
     # ---- to the leader

@@ -47,6 +47,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         is_in_hand: it was sent to the current leader, and has no outcome yet.
         is_parked: it was applied and waits in a queue of the state machine; it is never sent again.
         is_abandoned: its client has disconnected.
+        is_cancelled: its client has cancelled it, so a grant is undone even if it has a key.
         is_leaving: its removal from its queue was requested, because this node shuts down.
         is_patient: it waits for a leader until its deadline.
     """
@@ -61,8 +62,14 @@ class PendingRequest(msgspec.Struct, eq=False):
     is_in_hand: bool = False
     is_parked: bool = False
     is_abandoned: bool = False
+    is_cancelled: bool = False
     is_leaving: bool = False
     is_patient: bool = False
+
+    @property
+    def is_final(self) -> bool:
+        """Whether its client will not ask for the outcome again after it was abandoned."""
+        return self.is_cancelled or self.request.key is None
 
 
 class Pending:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from coterie.api import levels
 from coterie.api.base import Abandon, Command, Outcome, Queued
@@ -16,6 +17,7 @@ from coterie.api.levels import RaiseLevel
 from coterie.errors import CoterieError, NoLeader, Refused
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
+from coterie.machine.undo import undo
 from coterie.node import schedules
 from coterie.node.membership import change
 from coterie.node.peers import ClusterStatus, NodeStatus
@@ -40,6 +42,7 @@ def _initialized() -> Refused:
 @dataclass(slots=True)
 class _PendingRequest:
     on_reply: OnReply
+    has_key: bool
     is_parked: bool = False
 
 
@@ -111,20 +114,26 @@ class LocalNode:
         seq = self._number()
         self.taken.append(command)
         copy = self._codec.decode(self._codec.encode(command))
-        self._waiting[seq] = _PendingRequest(on_reply)
+        self._waiting[seq] = _PendingRequest(on_reply, key is not None)
         self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index))
         if len(self._fresh) == 1:
             asyncio.get_running_loop().call_soon(self._seal)
         return seq
 
-    def abandon(self, handle: int, /) -> None:
+    def abandon(self, handle: int, /, *, is_cancelled: bool = False) -> None:
         self.abandoned.append(handle)
         waiting = self._waiting.get(handle)
         if waiting is not None:
-            waiting.on_reply = _ignore
+            is_final = is_cancelled or not waiting.has_key
+            waiting.on_reply = partial(self._undo, waiting.has_key) if is_final else _ignore
             if waiting.is_parked:
                 self._fresh.append(LogRequest(self._number(), Abandon(handle)))
                 self._seal()
+
+    def _undo(self, has_key: bool, reply: RequestAnswered | RequestFailed) -> None:
+        if isinstance(reply, RequestAnswered) and reply.outcome is not None:
+            for command in undo(reply.outcome, level=self.machine.level, has_key=has_key):
+                self.issue(command)
 
     def read(self, on_ready: OnReply, *, timeout_ms: int = 10_000) -> None:
         loop = asyncio.get_running_loop()

@@ -4,6 +4,7 @@ Applies to every `f`. Operations whose invoke has the same `request_id` are atte
 a `request_id` is never used for another `f`, `key` or body.
 
 - all responses of executed requests are equal in every member (except `attempts` and `index`);
+- a repeat may get `grant_ended`, and no later attempt gets the grant again;
 - the state machine may refuse an attempt before such a response, but not after it, because
   the repeated request is tried again. Error codes of a node (`no_leader`, `overloaded`,
   `unreachable`, …) are ignored;
@@ -50,6 +51,11 @@ class ExactlyOnce:
             if not done:
                 continue
             first = min(done, key=lambda call: call.end_ns)
+            ended = [call for call in said if call.code == "grant_ended"]
+            for call in ended:
+                said.remove(call)
+                if later := [one for one in done if one.start_ns > call.end_ns]:
+                    complaints.add(f"request {id} got a grant that had ended", call, later[0])
             for other in said:
                 is_earlier = other.changed_nothing and other.start_ns < first.end_ns
                 if not is_earlier and _answer(other) != _answer(first):

@@ -309,7 +309,7 @@ class ChannelExchange(ApiExchange):
         """Abandon it. An urgent command continues, so that it counts until the node has replied."""
         if self._urgent_work:
             self._handle = None
-        self.abandon()
+        self.abandon(is_cancelled=True)
 
     def answer(self, reply: Reply, stale_ms: int | None = None) -> None:
         """Respond as soon as the client reads, and subscribe to the sessions that were renewed."""

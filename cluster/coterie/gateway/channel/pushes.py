@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
 from sortedcontainers import SortedList
 
 from coterie.api.channel import SESSIONS_MAX
@@ -21,12 +22,13 @@ if TYPE_CHECKING:
     from coterie.gateway.channel.connection import Channel, ChannelExchange
 
 PUSHES_MAX: Final = 2_000
-"""Limit of events, and of warnings, after one round of the node."""
+"""Limit of events, and of warnings, after one round of the node. The end of a session is always pushed."""
 
 _WARNING_PART: Final = 3
 """A session is expiring in the last third of its TTL."""
 
-_LOSSES: Final = frozenset({"expired", "closed", "lost", "revoked"})
+_ENDS: Final = frozenset({"expired", "closed"})
+_LOSSES: Final = frozenset({"expired", "closed", "ending", "lost", "revoked"})
 _CHANGES: Final = frozenset({"granted", "released"})
 
 
@@ -93,10 +95,14 @@ class SessionPushes:
             for seq, event in enumerate(events):
                 subscription = self._subscriptions.get(event.session or "")
                 if subscription is not None and self._is_news(subscription, index, event):
-                    if left:
-                        left -= 1
+                    if event.what == "ending":
+                        # Its grants go to other sessions from now on, so its client must stop now.
+                        event = replace(event, what=dict(event.more)["why"], more=())
+                    is_end = event.what in _ENDS
+                    if left or is_end:
+                        left -= bool(left)
                         self._push(subscription, event.what, event_fields(index, seq, event), index)
-                    if event.kind == "session":
+                    if is_end:
                         self.unsubscribe(event.name)
         self._seen = machine.index
         self._responded.clear()

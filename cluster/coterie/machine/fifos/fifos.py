@@ -82,6 +82,7 @@ class Fifos(Primitive):
             LeaveFifo: self.give_up,
             ReturnTurn: self.return_turn,
         }
+        self.refreshers = {TurnAccepted: self._refresh}
         self.timers = {
             FIFO_ACCEPT: self._timed_out,
             FIFO_DONE: self._timed_out,
@@ -379,6 +380,10 @@ class Fifos(Primitive):
         return TurnNotFound(name, ticket) if name in self._by_name else FifoNotFound(name)
 
     # Implementation.
+
+    def _refresh(self, turn: TurnAccepted) -> Outcome | None:
+        ticket = self._tickets.get(turn.ticket)
+        return turn if ticket is not None and ticket.token == turn.token else None
 
     def _use(self, fifo: Fifo) -> None:
         """Restart the timer of an unused queue. Call this after the use, which may have stopped it."""

@@ -20,6 +20,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from coterie.api import limits
 from coterie.api.base import Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.failures import SESSION_EXPIRED, Failure
@@ -103,6 +105,7 @@ class Jobs(Primitive):
             KeepTubes: self.store.kept.keep,
             PurgeTube: self.purge,
         }
+        self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
             PutJob: Check(_put_thing, self._would_refuse_to_put, _stores),
@@ -400,6 +403,22 @@ class Jobs(Primitive):
             return Cancelled(job.id, False, "reserved", left_ms)
         self.store.remove(job, "cancelled")
         return Cancelled(job.id, True, "gone", None)
+
+    def _refresh(self, reserved: Reserved) -> Reserved | None:
+        """Return the jobs that are still reserved, with their remaining times."""
+        core, jobs = self._core, []
+        for one in reserved.jobs:
+            job = self.store.jobs.get(one.job)
+            hold = None if job is None else job.hold
+            if hold is None or hold.token != one.token:
+                continue
+            if hold.session is None or core.sessions.get(hold.session) is not None:
+                jobs.append(replace(one, ttr_ms=hold.deadline_ms - core.now_ms))
+        return Reserved(tuple(jobs)) if jobs else None
+
+    def _refresh_one(self, reserved: OneReserved) -> OneReserved | None:
+        current = self._refresh(Reserved((reserved.reservation,)))
+        return None if current is None else OneReserved(current.jobs[0])
 
     def _moved(self, job: Job) -> JobMoved:
         return JobMoved(job.id, job.tube.name, STATES[job.state])

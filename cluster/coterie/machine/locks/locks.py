@@ -29,6 +29,7 @@ from coterie.api.locks import (
     LockHeld,
     LockHolder,
     LockReleased,
+    LocksGranted,
     LocksHeld,
     LockView,
     LockWaiter,
@@ -112,6 +113,7 @@ class Locks(Primitive):
             ReleaseLock: self.release,
             **self._several.handlers,
         }
+        self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
         thing = thing_in(KIND, "name")
         self.checks = {
             AcquireLock: Check(thing, self._would_refuse_to_grant),
@@ -334,15 +336,20 @@ class Locks(Primitive):
 
     # Implementation.
 
+    def _refresh(self, outcome: LockGranted | LocksGranted) -> Outcome | None:
+        session = self._core.sessions.get(outcome.session)
+        is_held = all(self.check(name, token)[0] for _, name, token in outcome.granted())
+        return outcome if session is not None and is_held else None
+
     def _acquire_again(self, session: Session, command: AcquireLock, token: int) -> Outcome:
         name = command.name
         lock = self._by_name[name]
         grant = lock.holders[token]
         if command.shared or not grant.shared:
+            self._core.granted_again(token)
             return LockGranted(name, session.id, token, grant.shared)
         if len(lock.holders) == 1 and not lock.queue:
-            self._table.end(lock, token, session, "upgraded")
-            return self._table.grant(lock, session, name, False, command.note)
+            return self._table.upgrade(lock, session, token, command.note)
         arrival, _ = self._core.arrival(session.id, KIND, name)
         rank = rank_of(lock, command.priority, arrival)
         return self._table.refusal(lock, name, session.id, rank)
@@ -352,8 +359,9 @@ class Locks(Primitive):
         table.remove(lock, place)
         if (own := table.own(session, name)) is not None:
             # It has waited for exclusive mode since before it was granted shared mode.
-            table.end(lock, own.token, session, "upgraded")
-        self._core.grant(place, table.grant(lock, session, name, place.shared, place.note))
+            self._core.grant(place, table.upgrade(lock, session, own.token, place.note))
+        else:
+            self._core.grant(place, table.grant(lock, session, name, place.shared, place.note))
 
     def _would_refuse_to_grant(self, command: AcquireLock) -> Refusal | None:
         core, name = self._core, command.name

@@ -148,6 +148,7 @@ class MultiLocks:
             own = table.own(session, name)
             if single is not None and own is not None and is_enough(own, single.shared):
                 table.remove(lock, single)
+                core.granted_again(own.token)
                 core.grant(single, LockGranted(name, session.id, own.token, own.shared))
             core.unsettle(KIND, name)
 
@@ -252,12 +253,14 @@ class MultiLocks:
         for name, shared in wants:
             own = table.own(session, name)
             if own is not None and is_enough(own, shared):
+                self._core.granted_again(own.token)
                 granted.append(GrantedLock(name, own.token, own.shared))
                 continue
             lock = table.by_name.get(name) or table.new(name)
-            if own is not None:
-                self._table.end(lock, own.token, session, "upgraded")
-            given = table.grant(lock, session, name, shared)
+            if own is None:
+                given = table.grant(lock, session, name, shared)
+            else:
+                given = table.upgrade(lock, session, own.token)
             granted.append(GrantedLock(name, given.token, shared))
         return LocksGranted(tuple(granted), session.id)
 

@@ -153,6 +153,16 @@ class LockTable:
             core.unsettle(KIND, name)
         return LockGranted(name, session.id, token, shared)
 
+    def upgrade(
+        self, lock: Lock, session: Session, token: int, note: str | None = None
+    ) -> LockGranted:
+        """Replace the shared grant with this token by an exclusive one."""
+        self.end(lock, token, session, "upgraded")
+        granted = self.grant(lock, session, lock.name, False, note)
+        # The client relies on the shared grant, so a cancel must not release the lock.
+        self._core.granted_again(granted.token)
+        return granted
+
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
         """Move a grant to the history."""
         core, grant = self._core, lock.holders.pop(token)

@@ -568,9 +568,11 @@ class Tasks(Primitive):
         given_back: tuple[TaskToken, ...],
     ) -> Worked:
         """Fill up the share of a worker, and return all its tasks."""
+        wanted_back = {token for _, token in given_back}
+        for run in worker.held.values():
+            self._core.granted_again(run.token)
         for run in pool.next_for(worker, room):
             self.runs.grant(run, worker, session)
-        wanted_back = {token for _, token in given_back}
         tasks = tuple(
             [run.task.handed(run) for run in worker.held.values() if run.token not in wanted_back]
         )

@@ -77,6 +77,7 @@ class Tickets(TicketdStore):
             ClaimTicket: self.claim,
             ReleaseTicket: self.release,
         }
+        self.refreshers = {TicketIssued: self._refresh, TicketClaimed: self._refresh}
         self.checks = {
             **self.checks,
             IssueTicket: Check(thing, self._refuse_issue),
@@ -140,6 +141,8 @@ class Tickets(TicketdStore):
         that already waits keeps its position.
         """
         found = self._find(command)
+        if isinstance(found, TicketClaimed):
+            self._core.granted_again(found.token)
         if isinstance(found, Outcome):
             return found
         core, name, wanted = self._core, command.name, command.ticket
@@ -400,6 +403,12 @@ class Tickets(TicketdStore):
         ):
             return refusal
         return resource.free_for(wanted)
+
+    def _refresh(self, outcome: TicketIssued | TicketClaimed) -> Outcome | None:
+        session = self._core.sessions.get(outcome.session)
+        part = (ISSUED if isinstance(outcome, TicketIssued) else CLAIMED) + outcome.ticket
+        token = None if session is None else session.owned.get((KIND, outcome.name, part))
+        return outcome if token == outcome.token else None
 
     def _formers(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:
         """Return the previous issuers to which a ticket can return after this session."""

@@ -1,0 +1,36 @@
+"""Commands that a node wraps around other commands. Clients cannot send them.
+
+Numbers 190 to 199.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from coterie.api.barriers import LeaveBarrier
+from coterie.api.base import Command
+from coterie.api.fields import Token
+from coterie.api.fifos import ReturnTurn
+from coterie.api.jobs import ReturnJob
+from coterie.api.locks import ReleaseLock
+from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.tasks import ReleaseTasks
+from coterie.api.tickets import ReleaseTicket
+
+
+class Undo(Command, frozen=True, tag=190):
+    """Release a grant whose response was not delivered, unless another request has received it too."""
+
+    since: ClassVar[int] = 2
+    is_urgent: ClassVar[bool] = True
+
+    token: Token
+    command: (
+        ReleaseLock
+        | ReleaseSemaphore
+        | ReleaseTicket
+        | LeaveBarrier
+        | ReleaseTasks
+        | ReturnJob
+        | ReturnTurn
+    )

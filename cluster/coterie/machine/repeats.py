@@ -1,0 +1,65 @@
+"""The outcome of a request that is repeated with its Idempotency-Key: what is true now.
+
+A client relies on a response from the time at which it sent the request. So a renewal is executed again,
+a grant that has ended is refused, and remaining times have decreased.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from coterie.api.base import Command, GrantEnded, Outcome
+from coterie.api.batch import Batch, Batched
+from coterie.machine.core import Core
+from coterie.machine.entry import RequestId
+from coterie.machine.primitive import Handler, Refresh
+
+
+class Repeats:
+    """Updates stored outcomes.
+
+    Args:
+        handlers: of all commands.
+        refreshers: of all outcomes that contain grants.
+    """
+
+    def __init__(
+        self,
+        core: Core,
+        handlers: Mapping[type[Command], Handler],
+        refreshers: Mapping[type[Outcome], Refresh],
+    ) -> None:
+        self._core = core
+        self._handlers = handlers
+        self._refreshers = refreshers
+
+    def outcome(
+        self, command: Command, request_id: RequestId, first: Outcome, age_ms: int
+    ) -> Outcome:
+        """Return the outcome of a repeat.
+
+        Args:
+            first: the stored outcome.
+            age_ms: cluster time since then.
+        """
+        if type(first) is Batched and type(command) is Batch:
+            pairs = zip(command.commands, first.outcomes, strict=False)
+            return Batched(tuple(self.outcome(one, request_id, its, age_ms) for one, its in pairs))
+        if command.renews:
+            renewed = self._handlers[type(command)](command, request_id)
+            assert isinstance(renewed, Outcome), "a command of a batch waits"
+            self._core.settle()
+            return renewed
+        if grants := first.granted():
+            current = self._refreshers[type(first)](first)
+            if current is None:
+                return GrantEnded(*grants[0])
+            for grant in current.granted():
+                self._core.granted_again(grant.token)
+            return current
+        for field in first.countdowns:
+            if left_ms := getattr(first, field):
+                first = replace(first, **{field: max(0, left_ms - age_ms)})
+        return first
