@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from tests.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
+from tests.simulation.workloads import HANDLES
 
 APPEND_ANSWER_TAG, VOTE_REQUEST_TAG, VOTE_ANSWER_TAG = 3, 5, 6
 
@@ -367,7 +368,8 @@ def make_plan(
     gap_us = fixed.gap_us or gap_us
     clients = clients if fixed.clients is None else fixed.clients
     think_us = fixed.think_us or think_us
-    versions = not stock and rng.random() < fixed.versions
+    # The law of the handles needs revocations, which the earlier version does not have.
+    versions = not stock and rng.random() < fixed.versions and workload != HANDLES
     if versions:
         faults = {**faults, **UPGRADES}
     return Plan(
@@ -396,6 +398,6 @@ def make_plan(
         workload=workload,
         versions=versions,
         spares=spares,
-        slow_ends=fixed.slow_ends,
+        slow_ends=fixed.slow_ends or (workload == HANDLES and rng.random() < 0.3),
         faults_while_founding=spares > 0 and rng.random() < 0.2,
     )

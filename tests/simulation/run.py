@@ -24,7 +24,7 @@ from coterie.replication.snapshots import InlineDumper
 from coterie.wire import snapshot
 from coterie.wire.members import Members
 from tests.next_version import next_version
-from tests.simulation import faults, operators, workloads
+from tests.simulation import faults, handles, operators, workloads
 from tests.simulation.clients import Client, Probe
 from tests.simulation.invariants import Entry, Violation
 from tests.simulation.laws import LATE_SESSION_MS, LAWS
@@ -272,7 +272,8 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     gc.disable()
     result = Result(plan, 0)
     try:
-        _run(world, found)
+        with handles.running(world) if not found else contextlib.nullcontext():
+            _run(world, found)
     except Violation as violation:
         if world.is_doomed and violation.invariant != "an old copy is refused":
             # The manual names this case: see "Old copies" in docs/pages/operations.md.
@@ -313,7 +314,7 @@ def _run(world: World, found: Sequence[Workload]) -> None:
             if world.now_us > HEAL_US:
                 raise Violation("init founds a cluster", "no members are committed")
             world.run_until(world.now_us + 10 * LOOK_US)
-    clients = [Client(world, number, found) for number in range(plan.clients)]
+    clients = [Client(world, number, found) for number in range(plan.clients) if found]
     until_us = world.now_us + int(plan.seconds * SECOND)
     world.spawn(faults.run(world, until_us, faults.FAULTS | operators.FAULTS), lane=40)
     world.spawn(_watch_replies(world), lane=41)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from coterie.api.base import Command, GrantEnded, Outcome, Queued, Void, Withdrawn
+from coterie.api.base import Command, GrantEnded, KeyReused, Outcome, Queued, Void, Withdrawn
 from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
@@ -360,6 +360,8 @@ class Timeline:
                 continue
             self._answers[request] = (outcome, index)
             self.applied += 1
+            if isinstance(outcome, KeyReused):
+                continue  # The SDK asks for the outcome of an abandoned request with another body.
             key, applied = self._keys.get(request, (None, 0))
             first, settled = (None, 0) if key is None else self._by_key.get(key, (None, 0))
             # If the client may know of the refusal, its repeat is a new attempt. Copies that arrive while

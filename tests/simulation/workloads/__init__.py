@@ -48,12 +48,14 @@ from collections.abc import Sequence
 
 from tests.simulation.workloads.base import Checker, Workload
 
-__all__ = ["DEFAULT", "MIXED", "Checker", "Workload", "draw", "find", "names"]
+__all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "draw", "find", "names"]
 
 DEFAULT = "locks"
 MIXED = "mixed"
+HANDLES = "handles"
+"""The programs of `tests.simulation.handles`, which run instead of the clients of this package."""
 
-_LOCKS_SHARE, _MIXED_SHARE = 0.4, 0.25
+_LOCKS_SHARE, _MIXED_SHARE, _HANDLES_SHARE = 0.4, 0.25, 0.2
 
 
 def names() -> list[str]:
@@ -67,12 +69,14 @@ def find(text: str) -> list[Workload]:
     Raises:
         KeyError: unknown workload.
     """
+    if text == HANDLES:
+        return []
     known = names()
     wanted = known if text == MIXED else text.split(",")
     for name in wanted:
         if name not in known:
             raise KeyError(
-                f"unknown workload {name!r}; expected one of {', '.join([*known, MIXED])}"
+                f"unknown workload {name!r}; expected one of {', '.join([*known, HANDLES, MIXED])}"
             )
     found = [importlib.import_module(f"{__name__}.{name}").WORKLOAD for name in wanted]
     for name, workload in zip(wanted, found, strict=True):
@@ -85,6 +89,8 @@ def find(text: str) -> list[Workload]:
 def draw(seed: int, among: Sequence[str] | None = None) -> str:
     """Return the random workload of a seed. Locks are the most frequent one."""
     others = [name for name in (names() if among is None else among) if name != DEFAULT]
+    if among is None and random.Random(f"{seed}/handles?").random() < _HANDLES_SHARE:
+        return HANDLES
     rng = random.Random(f"{seed}/workload")
     lot = rng.random()
     if not others or lot < _LOCKS_SHARE:
