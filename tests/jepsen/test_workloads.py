@@ -49,6 +49,7 @@ PROMISES: dict[str, dict[str, int]] = {
     "sessions": {"session.open": 5, "session.keepalive": 3, "session.read": 10},
     "watch": {"lock.acquire": 6, "job.put": 1},
     "exactly-once": {"session.open": 2, "job.put": 2, "fifo.join": 2, "semaphore.acquire": 2},
+    "naive": {"grant.use": 8, "session.keepalive": 10, "job.touch": 2, "ticket.claim": 2},
     "mixed": {"lock.acquire_many": 1, "job.put": 1, "fifo.join": 1, "task.work": 1},
 }
 """Minimum number of successful operations of each type."""
@@ -351,6 +352,10 @@ LIES: dict[str, tuple[Callable[..., Workload], str]] = {
     "exactly-once": (
         lambda **options: make("exactly-once", warp=other_answer_to_repeats(), **options),
         "K9",
+    ),
+    "naive": (
+        lambda **options: make("naive", warp=granted_though_refused("lock_held"), **options),
+        "K2",
     ),
     "mixed": (
         lambda **options: make("mixed", warp=ended(_shows_a_session), **options),

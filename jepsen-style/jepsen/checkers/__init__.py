@@ -41,7 +41,7 @@ The checkers (created without arguments; tolerances are keyword arguments):
 | check | module | classes |
 |---|---|---|
 | K1 | `linear` | `LinearLocks`, `LinearSemaphores`, `LinearJobs` |
-| K2 | `locks` | `MutualExclusion`, `Tokens` |
+| K2 | `locks`, `uses` | `MutualExclusion`, `Tokens`, `OneHolder` |
 | K3 | `fenced_store` | `FencedStore`, `UnfencedStore` (the control) |
 | K4 | `semaphores`, `tickets`, `rooms` | `Capacity`, `Claims`, `Places` |
 | K5 | `order` | `Turns`, `Waiters` |

@@ -13,6 +13,7 @@ from jepsen.workloads.fifos import Fifos
 from jepsen.workloads.jobs import Jobs
 from jepsen.workloads.locks import Locks, MultiLocks, SharedLocks
 from jepsen.workloads.mixed import Mixed
+from jepsen.workloads.naive import Naive
 from jepsen.workloads.rooms import Rooms
 from jepsen.workloads.semaphores import Semaphores
 from jepsen.workloads.sessions import Sessions
@@ -37,6 +38,7 @@ _SINGLE: Final[tuple[type[Acting], ...]] = (
     Sessions,
     Watch,
     ExactlyOnce,
+    Naive,
 )
 _MIXED: Final[tuple[type[Acting], ...]] = (
     MultiLocks,

@@ -1,0 +1,159 @@
+"""Clients that know only one rule: stop when a renewal fails, or when the TTL has passed since you sent
+the last successful one.
+
+They send every request twice with its Idempotency-Key, also renewals, as if the first response was lost,
+and believe the second response. They ignore pushes. Meanwhile, an operator revokes their grants and
+sessions, and the ticket that they claim disappears and is issued again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from jepsen.calls import call
+from jepsen.checkers.uses import OneHolder
+from jepsen.clients import Client, Links, Reply
+from jepsen.verdicts import Checker
+from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, unpaused
+from jepsen.workloads.base import Arena
+
+TTL_MS: Final = 1_000
+WAIT_MS: Final = 400
+UNITS: Final = 2
+KINDS: Final = ("lock", "semaphore", "ticket", "job")
+REVOKE: Final = {"lock": "lock.revoke", "semaphore": "semaphore.revoke", "ticket": "claim.revoke"}
+
+Repeated = tuple[Reply, int]
+"""The second response, and the time of the history at which its request was sent."""
+
+
+class Naive(Acting):
+    """Three clients each for a lock, a semaphore, a ticket and a tube."""
+
+    name = "naive"
+    clients = 12
+
+    def __init__(self, **options: Any):
+        super().__init__(**options)
+        # By kind: the newest grant, even if its client has not believed it yet.
+        self._granted: dict[str, dict[str, Any]] = {}
+
+    def checkers(self) -> Sequence[Checker]:
+        return [OneHolder()]
+
+    async def prepare(self, arena: Arena) -> None:
+        async with self.links(arena) as links:
+            client, name = links.client(0, f"{self.name}/prepare"), self.unique(arena)
+            await call(client, "semaphore.set", name, retry_s=SETTLE_S, limit=UNITS)
+            await call(client, "job.put", name, retry_s=SETTLE_S, body="work", ttr_ms=TTL_MS)
+
+    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+        for number in range(self.clients):
+            client, kind = links.client(number, f"{self.name}/{number}"), KINDS[number % len(KINDS)]
+            yield self._work(client) if kind == "job" else self._hold(client, kind)
+        yield self._issue(links.client(0, f"{self.name}/issuer"))
+        yield self._operate(links.client(1, f"{self.name}/operator"))
+
+    async def _twice(self, client: Client, f: str, key: str, /, **fields: Any) -> Repeated:
+        """Send a request, and after a pause, send it again."""
+        send = partial(call, client, f, key, request_id=client.new_key(), **fields)
+        first = await send()
+        if first.is_ok and (kind := f.partition(".")[0]) in REVOKE and "wait_ms" in fields:
+            self._granted[kind] = first.body
+        await client.arena.rest(TTL_MS / 1_000 * client.rng.choice((0.0, 0.0, 0.1, 0.4)))
+        sent_ns = _now_ns(client)
+        return await send(retry_s=TTL_MS / 1_000), sent_ns
+
+    async def _hold(self, client: Client, kind: str) -> None:
+        name = self.unique(client.arena)
+        acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
+        while await self.goes_on(client):
+            opened, _ = await self._twice(client, "session.open", "", ttl_ms=TTL_MS)
+            if not opened.is_ok:
+                continue
+            session = opened.body["session"]
+            renew = partial(self._twice, client, "session.keepalive", session)
+            while not client.arena.stop.is_set():
+                renewed, sent_ns = await renew()
+                if not renewed.is_ok:
+                    break
+                granted, _ = await self._twice(
+                    client, acquire, name, session=session, wait_ms=WAIT_MS
+                )
+                if not granted.is_ok:
+                    continue
+                grant = {"session": session, "token": granted.body["token"]}
+                limit = UNITS if kind == "semaphore" else 1
+                await self._use(client, f"{kind} {name}", {**grant, "limit": limit}, renew, sent_ns)
+                ticket = {"ticket": "t"} if kind == "ticket" else {}
+                # It cannot know whether a release without a response has happened.
+                released, _ = await self._twice(client, f"{kind}.release", name, **grant, **ticket)
+                if not released.is_ok:
+                    break
+            await self._twice(client, "session.close", session)
+
+    async def _work(self, client: Client) -> None:
+        tube = self.unique(client.arena)
+        while await self.goes_on(client):
+            reserved, _ = await self._twice(client, "job.reserve", tube, wait_ms=WAIT_MS)
+            for job in reserved.body["jobs"] if reserved.is_ok else ():
+                grant = {"job": job["job"], "token": job["token"]}
+                renew = partial(self._twice, client, "job.touch", tube, **grant)
+                touched, sent_ns = await renew()
+                if touched.is_ok:
+                    await self._use(client, f"job {tube}", {**grant, "limit": 1}, renew, sent_ns)
+                    await self._twice(client, "job.release", tube, **grant)
+
+    async def _use(
+        self,
+        client: Client,
+        thing: str,
+        grant: dict[str, Any],
+        renew: Callable[[], Awaitable[Repeated]],
+        renewed_ns: int,
+    ) -> None:
+        """Use a grant for some renewals, and sometimes for the rest of the TTL."""
+        began_ns = _now_ns(client)
+        for _ in range(client.rng.choice((0, 1, 2, 12))):
+            await unpaused(client.arena, client.slot)
+            if not await client.arena.rest(self.pace_s):
+                break
+            renewed, sent_ns = await renew()
+            if not renewed.is_ok:
+                break
+            renewed_ns = sent_ns
+        else:
+            await client.arena.rest(TTL_MS / 1_000 * client.rng.choice((0, 0, 1)))
+        times = {"began_ns": began_ns, "renewed_ns": renewed_ns, "ttl_ms": TTL_MS}
+        client.note("grant.use", thing, grant | times, {})
+
+    async def _issue(self, client: Client) -> None:
+        """Issue the ticket under one session after another."""
+        name = self.unique(client.arena)
+        while await self.goes_on(client):
+            opened = await call(client, "session.open", retry_s=RETRY_S, ttl_ms=3 * TTL_MS)
+            if opened.is_ok:
+                session = opened.body["session"]
+                await call(client, "ticket.issue", name, session=session, ticket="t")
+                await client.arena.rest(4 * TTL_MS / 1_000 * client.rng.random())
+                await call(client, "session.close", session, retry_s=RETRY_S)
+
+    async def _operate(self, client: Client) -> None:
+        """Revoke the newest grant of a kind, or its session."""
+        rng = client.rng
+        while await client.arena.rest(5 * self.pace_s * rng.random()):
+            kind = rng.choice(KINDS)
+            if (grant := self._granted.pop(kind, None)) is None:
+                continue
+            f, key, fields = "session.revoke", grant["session"], {}
+            if rng.random() < 0.8:
+                f, key, fields = REVOKE[kind], self.unique(client.arena), {"token": grant["token"]}
+                fields |= {"ticket": "t"} if kind == "ticket" else {}
+            await call(client, f, key, retry_s=RETRY_S, force=rng.random() < 0.3, **fields)
+
+
+def _now_ns(client: Client) -> int:
+    return time.monotonic_ns() - client.arena.recorder.began_ns
