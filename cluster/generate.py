@@ -343,6 +343,8 @@ def _type_of(kind: Any) -> str:
             return f"list[{parts[0]}]"
         case builtins.dict:
             return "dict[str, Any]"
+    if hasattr(kind, "__struct_fields__"):
+        return "dict[str, Any]"
     return "None" if kind in {types.NoneType, msgspec.UnsetType} else kind.__name__
 
 

@@ -13,6 +13,7 @@ from coterie.client.aio import Client
 from coterie.client.core import Request, Response
 from coterie.client.keepalives import SESSIONS_MAX, renewed_in
 from coterie.client.refusals import SessionExpired
+from coterie.client.responses import RenewedSession
 from coterie.errors import Indefinite, Timeout
 from coterie.testing.served_node import ServedNode
 
@@ -102,9 +103,7 @@ def test_a_response_must_contain_each_session() -> None:
     """Otherwise it is invalid."""
     body: dict[str, Any] = {"alive": {"a": 5}, "expired": ["b"]}
     found = renewed_in(body, ["a", "b"], 7)
-    assert {session: (each.expires_in_ms, each.sent_ms) for session, each in found.items()} == {
-        "a": (5, 7)
-    }
+    assert (found["a"], type(found["b"])) == (RenewedSession("a", 5, 7), SessionExpired)
     shapes: list[dict[str, object]] = [
         {},
         {"alive": {"a": 5}, "expired": []},

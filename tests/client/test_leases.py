@@ -72,16 +72,19 @@ async def reserve_job(client: Client) -> list[Held]:
 async def test_no_lease_is_longer_than_in_the_cluster(
     proxy: LossyProxy, take: Callable[[Client], Awaitable[list[Held]]], losses: int
 ) -> None:
-    """If the response to the first request is lost, the repeat gets the same one, and the time counts from
-    the first request. Each renewal counts from its own.
+    """If the response to the first request is lost, the time counts from the first request, because nodes of
+    release 0.2.0 repeat their first response. Each renewal counts from its own request.
     """
     node = proxy.node
     async with Client(proxy.endpoint, clock=node.now_ms) as client:
         await client.tube("mail").put("hello", ttr="10m")
         proxy.losses = losses
         held = await take(client)
-        for _ in range(2):
+        for is_renewed in (False, True):
             believed_ms = min(each._renewer.lease.ends_ms for each in held)
-            assert believed_ms == node.machine.next_deadline_ms()
+            spare_ms = node.machine.next_deadline_ms() - believed_ms
+            # A job's lease is never longer than the remaining time in the response to the repeat.
+            is_exact = is_renewed and take is not reserve_job
+            assert 0 <= spare_ms <= (0 if is_exact else losses * TRAVEL_MS)
             proxy.losses = losses
             await asyncio.gather(*(each._renewer.renew_now() for each in held))

@@ -649,14 +649,11 @@ async def test_a_lost_object_reports_no_more_states() -> None:
         async with (
             coterie.client() as one,
             coterie.client() as other,
-            other.session(ttl="1h") as issuer,
             one.session() as session,
         ):
-            offer = await issuer.issue("gpus", "gpu 1")
-            claim = session.claim("gpus", on_state=told.append)
-            await claim.acquire()
-            await offer.revoke()
-            assert not await claim.check()
+            lock = session.lock("orders", on_state=told.append)
+            await other.release(session.id, "orders", await lock.acquire())
+            assert not await lock.check()
             coterie.cut(one)
             coterie.advance("8s")
             assert session.state == "grace"

@@ -154,7 +154,7 @@ async def test_tickets_are_issued_claimed_and_revoked(client: Any) -> None:
             with pytest.raises(NoTicketFree):
                 await consumer.claim("gpus", wait=0).acquire()
         claim = consumer.claim("gpus", on_state=told.append)
-        with pytest.raises(LockLost, match="taken away"):
+        with pytest.raises(LockLost, match="the ticket has ended"):
             await hold_until_lost(claim, offer.revoke)
         assert told == ["lost"]
         assert consumer.state == "held"

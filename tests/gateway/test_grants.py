@@ -16,6 +16,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.base import Outcome
 from coterie.api.primitives import PRIMITIVES
+from coterie.api.revocations import RevokeStatus
 from coterie.api.rooms import RoomJoined, RoomSet
 from coterie.api.tasks import TasksFinished, TasksReleased
 from coterie.machine.machine import Machine
@@ -24,8 +25,8 @@ from tests.gateway.conftest import Api
 from tests.polling import until
 
 Body: TypeAlias = dict[str, Any]
-NOT_GRANTS = (TasksFinished, TasksReleased, RoomSet, RoomJoined)
-"""Their tokens are those of refusals, or identify a room."""
+NOT_GRANTS = (TasksFinished, TasksReleased, RevokeStatus, RoomSet, RoomJoined)
+"""Their tokens are those of refusals or other clients, or identify a room."""
 Send: TypeAlias = Callable[[str, Body, str], Awaitable[tuple[int, Body]]]
 
 
@@ -163,7 +164,7 @@ def test_every_response_with_a_token_is_checked_before_it_is_repeated() -> None:
         has_grants = b"fencing token of the grant" in schema and outcome not in NOT_GRANTS
         assert has_grants == (outcome.granted is not Outcome.granted), outcome
         assert has_grants == (outcome in refreshers), outcome
-        remaining = {field for field in outcome.__struct_fields__ if field.endswith("_in_ms")}
+        remaining = {field for field in outcome.__struct_fields__ if field.endswith("in_ms")}
         assert remaining == set(outcome.countdowns), outcome
 
 

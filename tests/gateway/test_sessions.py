@@ -46,6 +46,7 @@ async def test_a_session_shows_its_name_grants_and_waits(any_api: Api) -> None:
         "holds": [{"kind": "lock", "name": "orders", "token": grant.body["token"]}],
         "waits": [],
         "holds_revision": 1,
+        "revoked": [],
     }
     waits = (await any_api.get(f"/v1/sessions/{waiter}")).body
     assert waits["waits"] == [{"kind": "lock", "name": "orders", "position": 1}]
@@ -92,6 +93,7 @@ async def test_many_keepalives_go_in_one_call(any_api: Api) -> None:
     assert got.body == {
         "alive": {second: 60_000},
         "expired": [first, "nobody"],
+        "revoked": [],
         "holds_revisions": {second: 0},
     }
 

@@ -72,7 +72,7 @@ async def test_a_claim_returns_the_data_of_the_ticket(any_api: Api) -> None:
     }
     assert got.headers["Coterie-Token"] == str(got.body["token"])
     assert (await claim(any_api, claimant)).body == got.body
-    assert (await claim(any_api, claimant, ticket="a", another=True)).body == got.body
+    assert (await claim(any_api, claimant, ticket="a")).body == got.body
 
 
 async def test_data_can_be_any_json_value(any_api: Api) -> None:
@@ -147,7 +147,7 @@ async def test_a_release_requires_the_current_token(any_api: Api) -> None:
     assert (await release(holder, "a", token)).code == "not_holder"
 
 
-async def test_a_revoked_ticket_is_lost_by_its_claimant(any_api: Api) -> None:
+async def test_a_revoked_ticket_ends_with_its_claim(any_api: Api) -> None:
     provider, claimant = await any_api.open(), await any_api.open()
     await issue(any_api, provider, "a")
     token = (await claim(any_api, claimant)).body["token"]
@@ -164,6 +164,7 @@ async def test_a_revoked_ticket_is_lost_by_its_claimant(any_api: Api) -> None:
     assert (unnamed.status, unnamed.body["field"]) == (400, "session")
     got = await any_api.delete(f"{path}?session={provider}")
     assert (got.status, got.body) == (200, {"claimant": claimant, "revoked": True})
+    await any_api.post(f"{LAB}/release", {"session": claimant, "ticket": "a", "token": token})
     assert (await any_api.post(check, {"token": token})).body == {
         "valid": False,
         "current_token": None,
@@ -179,10 +180,12 @@ async def test_a_revoked_ticket_is_lost_by_its_claimant(any_api: Api) -> None:
 async def test_tickets_end_with_the_session_of_their_issuer(any_api: Api) -> None:
     provider, claimant = await any_api.open(), await any_api.open()
     await issue(any_api, provider, "a")
+    await issue(any_api, provider, "b")
     await claim(any_api, claimant)
     await any_api.delete(f"/v1/sessions/{provider}")
+    assert [one["claimant"] for one in (await any_api.get(LAB)).body["tickets"]] == [claimant]
+    await any_api.delete(f"/v1/sessions/{claimant}")
     assert (await any_api.get(LAB)).status == 404
-    assert (await any_api.get(f"/v1/sessions/{claimant}")).body["holds"] == []
 
 
 async def test_show_a_resource(any_api: Api) -> None:

@@ -35,7 +35,7 @@ class Member:
     """A node with an event log, which applies entries at its own pace."""
 
     def __init__(self, log: list[tuple[int, LogEntry]]) -> None:
-        self.machine = Machine()
+        self.machine = Machine(level=LEVEL)
         self._log = log
         self._at = 0
         self._heard: list[Callable[[], None]] = []
@@ -280,5 +280,6 @@ def test_all_events_can_be_encoded(number: int, seed: int) -> None:
 
 def test_all_kinds_of_objects_have_a_path() -> None:
     """Otherwise, their events would break all streams."""
-    for kind in Machine().core.primitives.keys() - {"access"}:  # Roles and tokens have no events.
+    # Roles and tokens have no events, and a revocation has those of its grant.
+    for kind in Machine().core.primitives.keys() - {"access", "revocation"}:
         assert path_of(kind, "x").startswith("/")

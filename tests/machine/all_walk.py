@@ -11,12 +11,22 @@ from typing import Any
 
 import msgspec
 
+from coterie.api.barriers import LeaveBarrier, RevokeMember
 from coterie.api.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
-from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, OpenSession, SessionOpened
-from coterie.api.tasks import Work
-from coterie.api.tickets import LockResource, UnlockResource
+from coterie.api.locks import ReleaseLock, RevokeLock
+from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
+from coterie.api.sessions import (
+    CloseSession,
+    KeepAlive,
+    KeepAliveMany,
+    OpenSession,
+    RevokeSession,
+    SessionOpened,
+)
+from coterie.api.tasks import ReleaseTasks, RevokeTasks, Work
+from coterie.api.tickets import LockResource, ReleaseTicket, RevokeClaim, UnlockResource
 from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
@@ -33,6 +43,10 @@ from tests.machine.walk import Walk as LockWalk
 
 NOT_ALONE = (OpenSession, Abandon, Batch)
 """Commands that the walk generates itself, and commands that a batch cannot contain."""
+
+REVOKES = {
+    one.kind: one for one in (RevokeLock, RevokeUnits, RevokeClaim, RevokeMember, RevokeTasks)
+}
 
 
 class AllWalk:
@@ -122,11 +136,38 @@ class AllWalk:
             command = CloseSession(rng.choice(self.sessions))
         elif dice < 0.21:
             command = Abandon(rng.choice([*self.parked, max(1, self.seq - 3)]))
-        elif dice < 0.33:
+        elif dice < 0.23:
+            command = self.revocation(machine)
+        elif dice < 0.35:
             command = self.several(machine)
         else:
             command = self.of_a_primitive(machine)
         return wire.decode(wire.encode(command))
+
+    def revocation(self, machine: Machine) -> Command:
+        """Return a command that revokes a grant or a session, or the release of a revoked grant."""
+        rng = self.rng
+        session = machine.sessions.get(rng.choice(self.sessions))
+        force, wait_ms = rng.random() < 0.3, rng.choice((0, 20, 1_000))
+        owned = (
+            []
+            if session is None
+            else [one for one in session.owned.items() if one[0][0] in REVOKES]
+        )
+        if session is not None and session.revoked and rng.random() < 0.8:
+            kind, name, token, _, part, _ = rng.choice(session.revoked_grants(10))
+            releases: dict[str, Command] = {
+                "lock": ReleaseLock(session.id, name, token),
+                "semaphore": ReleaseSemaphore(session.id, name, token),
+                "ticket": ReleaseTicket(session.id, name, part or "-", token),
+                "barrier": LeaveBarrier(session.id, name, token),
+                "task": ReleaseTasks(session.id, name, ((part or "-", token),)),
+            }
+            return releases.get(kind, CloseSession(session.id))
+        if not owned or rng.random() < 0.1:
+            return RevokeSession(rng.choice(self.sessions), "why", force, wait_ms)
+        (kind, name, _), token = rng.choice(owned)
+        return REVOKES[kind](name, rng.choice((None, token)), "why", force, wait_ms)
 
     def of_a_primitive(self, machine: Machine) -> Command:
         """Return a random command from the walk of one primitive."""

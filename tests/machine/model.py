@@ -13,6 +13,7 @@ from coterie.api.base import (
     Abandon,
     Abandoned,
     Command,
+    GrantEnded,
     KeyReused,
     NotHolder,
     Outcome,
@@ -431,6 +432,8 @@ class Model:
         if request.command is None:
             return Undecodable()
         answer: Outcome | ModelWait | None = None
+        if isinstance(request.command, KeepAlive | KeepAliveMany):
+            return self.execute(memory, request_id, request.command, freed)
         if request.key is not None:
             known: list[tuple[bytes | None, Outcome | ModelWait | None]] = [
                 (fingerprint, None if outcome.changed_nothing and request.applied else outcome)
@@ -442,6 +445,8 @@ class Model:
                 fingerprint, answer = known[0]
                 if fingerprint != request.fingerprint:
                     return KeyReused(request.key)
+                if isinstance(answer, Outcome):
+                    return self.repeat(answer)
         if answer is None:
             self.keys = [known for known in self.keys if known[0] != request.key]
             answer = self.execute(memory, request_id, request.command, freed)
@@ -452,6 +457,18 @@ class Model:
         if isinstance(answer, ModelWait):
             answer.asked.append(request_id)
         return answer
+
+    def repeat(self, first: Outcome) -> Outcome:
+        """Return a stored outcome, unless one of its grants has ended. Opening a session renews it."""
+        if isinstance(first, SessionOpened):
+            if (session := self.find(first.session)) is None:
+                return GrantEnded("session", first.session, first.token)
+            session.ends_ms = self.time_ms + session.ttl_ms
+        if isinstance(first, LockGranted | LocksGranted):
+            locks = (first,) if isinstance(first, LockGranted) else first.locks
+            if not {lock.token for lock in locks} <= {grant.token for grant in self.grants}:
+                return GrantEnded("lock", locks[0].name, locks[0].token)
+        return first
 
     def execute(
         self, memory: ModelMemory, request_id: RequestId, command: Command, freed: list[str]

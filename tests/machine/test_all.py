@@ -25,7 +25,17 @@ from tests.walks import scaled, walk_rng
 ENTRIES = 150
 WALKS = scaled(12)
 MEMORY = frozenset(
-    ("machine", "left places", "asked", "origins", "answers", "keys", "receivers", "end")
+    (
+        "machine",
+        "left places",
+        "asked",
+        "origins",
+        "answers",
+        "keys",
+        "receivers",
+        "revocation waits",
+        "end",
+    )
 )
 """Records of requests. Their outcomes can refer to objects that have ended."""
 
@@ -76,6 +86,7 @@ class Invariants:
         self.held: dict[str, tuple[int, list[Any]]] = {}
         self.last_token = 0
         self.ending: dict[str, int] = {}
+        self.revoked: dict[int, int] = {}
 
     def look(self, machine: Machine, answers: list[RequestOutcome]) -> None:
         """Run all checks."""
@@ -90,6 +101,7 @@ class Invariants:
         self.of_ended_sessions(records, self.opened - living)
         self.of_sessions(machine, records, living)
         self.of_ending_sessions(machine)
+        self.of_revocations(machine)
         self.of_revisions(machine)
         self.of_counts(machine, records)
 
@@ -135,6 +147,19 @@ class Invariants:
             assert self.ending.get(id, 0) <= held
         for event in machine.core.events:
             assert event.session not in before or event.what not in {"granted", "reserved"}
+
+    def of_revocations(self, machine: Machine) -> None:
+        """Check that no command renews a session while one of its grants stays revoked."""
+        before, self.revoked = (
+            self.revoked,
+            {
+                token: session.deadline_ms
+                for session in machine.sessions
+                for token in session.revoked or ()
+            },
+        )
+        for token in before.keys() & self.revoked.keys():
+            assert self.revoked[token] <= before[token]
 
     def of_sessions(self, machine: Machine, records: Tables, living: set[str]) -> None:
         """Check that sessions and primitives agree on holds and waits."""

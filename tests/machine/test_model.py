@@ -253,6 +253,7 @@ def test_the_walks_cover_every_outcome() -> None:
         "SessionClosed",
         "LockGranted",
         "LocksGranted",
+        "GrantEnded",
         "KeyReused",
         "LockHeld",
         "LocksHeld",

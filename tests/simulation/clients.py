@@ -279,15 +279,14 @@ class Session:
                 else:
                     sessions = [self.id, "0-none"]
                     several = client.sdk._send_keepalives(sessions, within_ms, client.sdk._policy)
-                    renewed = (yield from driven(several)).get(self.id)
+                    renewed = (yield from driven(several))[self.id]
+                    if isinstance(renewed, Refused):
+                        raise renewed
             except Refused:
                 self.is_over = True
             except CoterieError:
                 continue
             else:
-                if renewed is None:
-                    self.is_over = True
-                    continue
                 was_trusted = self.is_trusted()
                 lease.renewed(Renewal(renewed.expires_in_ms, renewed.sent_ms), client.sdk.clock())
                 if self.is_trusted() and not was_trusted:

@@ -317,7 +317,8 @@ class RaftInvariants:
         self, name: str, command: bytes, index: int, term: int, before: int | None
     ) -> None:
         known = self._registry.get((index, term))
-        if known is None:
+        # A founder may die before its first entry is on disk. Only a leader can send an entry.
+        if known is None or (term == 0 and not self.elections):
             self._registry[index, term] = (command, before)
             self._on_append(index, term)
         elif known[0] != command:

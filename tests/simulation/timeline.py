@@ -17,8 +17,15 @@ from coterie.api.base import Command, GrantEnded, KeyReused, Outcome, Queued, Vo
 from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
+from coterie.api.revocations import RevokeStatus
 from coterie.api.semaphores import UnitsGranted
-from coterie.api.sessions import SessionClosed, SessionOpened, SessionRenewed, SessionsRenewed
+from coterie.api.sessions import (
+    RevokeSession,
+    SessionClosed,
+    SessionOpened,
+    SessionRenewed,
+    SessionsRenewed,
+)
 from coterie.api.tasks import Work, Worked
 from coterie.errors import CoterieError
 from coterie.machine.entry import LogEntry, RequestId, RequestOutcome
@@ -289,6 +296,7 @@ class Timeline:
                         "sessions", f"{outcome.session} was closed at {index}, but was not open"
                     )
                 closed.add(outcome.session)
+        closed |= self._close_by_force(queued, fresh)
         entry = Entry(
             index=index,
             now_ms=now_ms,
@@ -315,6 +323,13 @@ class Timeline:
             self._check_holdings(index)
             for checker in self.checkers:
                 checker.check(self.machine)
+
+    def _close_by_force(self, queued: list[Parked], fresh: list[NewOutcome]) -> set[str]:
+        """End and return the sessions that were revoked by force."""
+        revoking = [*queued, *(one for one in fresh if type(one.outcome) is RevokeStatus)]
+        commands = (one.command for one in revoking)
+        forced = {one.session for one in commands if isinstance(one, RevokeSession) and one.force}
+        return {session for session in forced if self._leases.pop(session, None) is not None}
 
     def _sort(
         self, index: int, answers: list[RequestOutcome]

@@ -24,7 +24,8 @@ from coterie.api.base import (
     StaleToken,
 )
 from coterie.api.fields import Ms, Name, SessionId, Token, WaitMs
-from coterie.api.operations import AFTER, LIMIT, PREFIX, SEARCH, read, write
+from coterie.api.operations import AFTER, LIMIT, PREFIX, SEARCH, read, revoke, write
+from coterie.api.revocations import Revoke
 
 SIZE_MAX = 1_000
 BARRIERS_MAX = 100_000
@@ -65,6 +66,16 @@ class LeaveBarrier(Command, frozen=True, tag=161):
     name: Name
     token: Token
     wait_ms: WaitMs = 0
+
+
+class RevokeMember(Revoke, frozen=True, tag=183):
+    """Make members leave a barrier, so that the others can continue.
+
+    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    response comes when the grant has ended, or after `wait`.
+    """
+
+    kind: ClassVar[str] = "barrier"
 
 
 class BarrierEntered(Outcome, frozen=True, tag=160):
@@ -179,6 +190,7 @@ OPERATIONS = (
         QueueFull,
     ),
     write("POST /v1/barriers/{name}/leave", LeaveBarrier, BarrierLeft, StaleToken, NotHolder),
+    revoke("POST /v1/barriers/{name}/revoke", RevokeMember),
     read(
         "GET /v1/barriers/{name}",
         BarrierView,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, ClassVar
 
 import msgspec
 
-from coterie.api import base, limits
+from coterie.api import base, limits, revocations
 from coterie.api.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
 from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
@@ -24,7 +24,9 @@ SINGLE_COMMANDS = declared(Command, *PRIMITIVES)
 
 # A command of a batch never has the outcomes Queued and Void.
 SINGLE_OUTCOMES = tuple(
-    outcome for outcome in declared(Outcome, base, *PRIMITIVES) if outcome not in {Queued, Void}
+    outcome
+    for outcome in declared(Outcome, base, revocations, *PRIMITIVES)
+    if outcome not in {Queued, Void}
 )
 
 if TYPE_CHECKING:

@@ -184,3 +184,6 @@ RECORDS_PER_ROW_MAX = 1_000
 
 REPEATED_GRANTS_MAX = {2: 10_000}
 """Grants for which the cluster counts how many requests have received them."""
+
+REVOKED_GRANTS_MAX = {2: 1_000}
+"""Grants that one request can revoke, and that a refused renewal lists."""

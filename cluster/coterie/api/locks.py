@@ -37,8 +37,10 @@ from coterie.api.operations import (
     TokenChecked,
     parse_switch,
     read,
+    revoke,
     write,
 )
+from coterie.api.revocations import Revoke
 from coterie.durations import roughly
 
 Mode = Annotated[
@@ -159,6 +161,16 @@ class ReleaseLocksBody(Body, frozen=True):
 
     session: SessionId
     locks: Annotated[list[HeldLock], _Several]
+
+
+class RevokeLock(Revoke, frozen=True, tag=180):
+    """Take a lock away from its holders, without two holders at a time.
+
+    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    response comes when the grant has ended, or after `wait`.
+    """
+
+    kind: ClassVar[str] = "lock"
 
 
 class LockGranted(Outcome, frozen=True, tag=7):
@@ -321,14 +333,15 @@ class LockPage(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
 
 
-GrantEnd: TypeAlias = Literal["released", "upgraded", "expired", "closed"]
+GrantEnd: TypeAlias = Literal["released", "upgraded", "expired", "closed", "revoked"]
 
 
 class GrantPeriod(msgspec.Struct, frozen=True):
     """A session held a lock. Times are milliseconds since 1970, by the clock of the leader.
 
     `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was
-    `closed`; null while it is held. `session_name` needs the right to read sessions.
+    `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to read
+    sessions.
     """
 
     name: str
@@ -433,6 +446,7 @@ OPERATIONS = (
         body=AcquireLockBody,
     ),
     write("POST /v1/locks/{name}/release", ReleaseLock, LockReleased, StaleToken, NotHolder),
+    revoke("POST /v1/locks/{name}/revoke", RevokeLock),
     read(
         "POST /v1/locks/{name}/check",
         TokenChecked,

@@ -25,8 +25,18 @@ import msgspec
 
 from coterie import durations
 from coterie.api import limits
-from coterie.api.base import SESSION_GONE, Command, GrantEnded, Outcome, Refusal, Withdrawn
+from coterie.api.base import (
+    SESSION_GONE,
+    Command,
+    GrantEnded,
+    Outcome,
+    QueueFull,
+    Refusal,
+    StaleToken,
+    Withdrawn,
+)
 from coterie.api.fields import DURATION_SCHEMA, TEXT_PATTERN, Duration, Token
+from coterie.api.revocations import Revoke, RevokeStatus, TooManyGrants
 
 PAGE_MAX: Final = 1000
 PAGE_DEFAULT: Final = 100
@@ -126,6 +136,11 @@ def write(
         query=query,
         body_bytes_max=body_bytes_max,
     )
+
+
+def revoke(call: str, command: type[Revoke]) -> Operation:
+    """Return the operation that revokes grants of an object."""
+    return write(call, command, RevokeStatus, StaleToken, TooManyGrants, QueueFull)
 
 
 def read(

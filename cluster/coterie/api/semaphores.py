@@ -35,8 +35,10 @@ from coterie.api.operations import (
     CheckToken,
     TokenChecked,
     read,
+    revoke,
     write,
 )
+from coterie.api.revocations import Revoke
 from coterie.durations import roughly
 
 Limit = Annotated[
@@ -103,6 +105,16 @@ class ReleaseSemaphore(Command, frozen=True, tag=23):
     name: Name
     token: Token
     units: UnitsOrAll | None = None
+
+
+class RevokeUnits(Revoke, frozen=True, tag=181):
+    """Take units away from their holders, without exceeding the limit.
+
+    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    response comes when the grant has ended, or after `wait`.
+    """
+
+    kind: ClassVar[str] = "semaphore"
 
 
 class SemaphoreSet(Outcome, frozen=True, tag=20):
@@ -346,6 +358,7 @@ OPERATIONS = (
         StaleToken,
         NotHolder,
     ),
+    revoke("POST /v1/semaphores/{name}/revoke", RevokeUnits),
     read(
         "POST /v1/semaphores/{name}/check",
         TokenChecked,

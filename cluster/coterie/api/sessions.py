@@ -1,10 +1,11 @@
 """Sessions: they hold everything that a client acquires, and expire if they are not renewed.
 
-Commands and outcomes have the numbers 1 to 4.
+Commands and outcomes have the numbers 1 to 4, and one is among those of `revocations.py`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
 import msgspec
@@ -12,8 +13,9 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.base import OBJECT_MEMORY_MAX, SESSION_GONE, Command, GrantId, Outcome, QueueFull
-from coterie.api.fields import Duration, LengthMs, Ms, Name, SessionId, Token
+from coterie.api.fields import Duration, LengthMs, Ms, Name, SessionId, Token, WaitMs
 from coterie.api.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
+from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, RevokeStatus
 
 KEEPALIVES_MAX = 2_000
 """Sessions in one request to renew several."""
@@ -103,6 +105,21 @@ class CloseSession(Command, frozen=True, tag=4):
     session: SessionId
 
 
+class RevokeSession(Command, frozen=True, tag=185):
+    """End a session of another client, without two holders of its grants.
+
+    Its client is told to stop, and it cannot be renewed any more. The response comes when it was closed or
+    has expired, or after `wait`.
+    """
+
+    since: ClassVar[int] = 2
+
+    session: SessionId
+    reason: Reason | None = None
+    force: Force = False
+    wait_ms: WaitMs = 0
+
+
 class SessionOpened(Outcome, frozen=True, tag=1):
     """The session expires after `expires_in_ms` unless it is renewed."""
 
@@ -133,16 +150,19 @@ class SessionRenewed(Outcome, frozen=True, tag=2):
 
 
 class SessionsRenewed(Outcome, frozen=True, tag=3):
-    """`alive`: the renewed sessions, and when they expire. `expired`: those that ended or are unknown.
+    """`alive`: the renewed sessions, and when they expire. `expired`: all others.
 
+    `revoked`: those among `expired` that have not ended, but have not released a revoked grant.
     `holds_revisions`: the `holds_revision` of each renewed session.
     """
 
+    newer: ClassVar[Mapping[str, int]] = {"revoked": 2}
     internal: ClassVar[tuple[str, ...]] = ("renewed",)
 
     renewed: tuple[tuple[str, int, int], ...]
     """(session, expires_in_ms, holds_revision)"""
     expired: tuple[str, ...]
+    revoked: tuple[str, ...] = ()
 
     @property
     def alive(self) -> dict[str, Ms]:
@@ -187,6 +207,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
+    `revoked`: the first 10,000 grants that the session must release before it can be renewed.
     """
 
     session: str
@@ -201,6 +222,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
     more_holds: int = 0
     more_waits: int = 0
+    revoked: tuple[RevokedGrant, ...] = ()
 
 
 class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -219,9 +241,12 @@ IDS = Query(
 )
 
 OPERATIONS = (
-    write("POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody),
+    write(
+        "POST /v1/sessions", OpenSession, SessionOpened, QueueFull, Revoked, body=OpenSessionBody
+    ),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
-    write("POST /v1/sessions/{session}/keepalive", KeepAlive, SessionRenewed),
+    write("POST /v1/sessions/{session}/keepalive", KeepAlive, SessionRenewed, Revoked),
+    write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus, QueueFull),
     write("DELETE /v1/sessions/{session}", CloseSession, SessionClosed),
     read(
         "GET /v1/sessions/{session}",

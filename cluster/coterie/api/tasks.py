@@ -45,8 +45,10 @@ from coterie.api.operations import (
     Body,
     Nothing,
     read,
+    revoke,
     write,
 )
+from coterie.api.revocations import Revoke, Revoked
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
@@ -382,6 +384,22 @@ class ReleaseTasksBody(FinishTasksBody, frozen=True):
     final: Annotated[
         bool, Meta(description="give the tasks up, as after too many failed attempts")
     ] = False
+
+
+class RevokeTasks(Revoke, frozen=True, tag=184):
+    """Take tasks of a pool away from their workers, without two workers at a time.
+
+    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    response comes when the grant has ended, or after `wait`.
+    """
+
+    kind: ClassVar[str] = "task"
+
+    task: Annotated[Name, Meta(description="only this task")] | None = None
+
+    @property
+    def part(self) -> str | None:
+        return self.task
 
 
 class TasksPut(Outcome, frozen=True, tag=120):
@@ -723,7 +741,7 @@ OPERATIONS = (
         "DELETE /v1/pools/{pool}/tasks/{task}", RemoveTask, TaskRemoved, PoolNotFound, TaskNotFound
     ),
     write("DELETE /v1/pools/{pool}", RemovePool, PoolRemoved, PoolNotFound),
-    write("POST /v1/pools/{pool}/work", Work, Worked, PoolNotFound, QueueFull),
+    write("POST /v1/pools/{pool}/work", Work, Worked, PoolNotFound, QueueFull, Revoked),
     write(
         "POST /v1/pools/{pool}/finish",
         FinishTasks,
@@ -740,6 +758,7 @@ OPERATIONS = (
         body=ReleaseTasksBody,
         body_bytes_max=BODY_BYTES_LIMIT,
     ),
+    revoke("POST /v1/pools/{name}/revoke", RevokeTasks),
     write("POST /v1/pools/{pool}/leave", LeavePool, PoolLeft, PoolNotFound),
     write(
         "POST /v1/pools/{pool}/tasks/{task}/pause",

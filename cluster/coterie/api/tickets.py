@@ -47,8 +47,10 @@ from coterie.api.operations import (
     Query,
     TokenChecked,
     read,
+    revoke,
     write,
 )
+from coterie.api.revocations import Revoke
 from coterie.durations import roughly
 
 TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
@@ -79,7 +81,7 @@ class IssueTicket(Command, frozen=True, tag=40):
 
 
 class RevokeTicket(Command, frozen=True, tag=41):
-    """Revoke a ticket; its holder loses it and is notified."""
+    """Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim."""
 
     internal: ClassVar[tuple[str, ...]] = ("anybody",)
 
@@ -94,7 +96,7 @@ class ClaimTicket(Command, frozen=True, tag=42):
     """Claim a ticket, waiting at most `wait`.
 
     By default, it is the free ticket that was issued first. A session that already has a ticket gets
-    the same one again, unless it asks for `another`.
+    the same one again, unless it asks for `another`: then it waits, even for a `ticket` that it holds.
     """
 
     session: SessionId
@@ -117,6 +119,22 @@ class ReleaseTicket(Command, frozen=True, tag=43):
     name: Name
     ticket: Name
     token: Count | None = None
+
+
+class RevokeClaim(Revoke, frozen=True, tag=182):
+    """Take tickets away from their claimants, without two holders at a time.
+
+    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    response comes when the grant has ended, or after `wait`.
+    """
+
+    kind: ClassVar[str] = "ticket"
+
+    ticket: OneTicket | None = None
+
+    @property
+    def part(self) -> str | None:
+        return self.ticket
 
 
 # Only clients of ticketd have these two: a resource can be a lock instead of having tickets.
@@ -167,7 +185,7 @@ class TicketIssued(Outcome, frozen=True, tag=40):
 
 
 class TicketRevoked(Outcome, frozen=True, tag=41):
-    """The ticket was revoked; `claimant` has lost it."""
+    """The ticket was revoked; `claimant` must release it."""
 
     internal: ClassVar[tuple[str, ...]] = ("name", "ticket")
     revoked: ClassVar[bool] = True
@@ -406,6 +424,7 @@ OPERATIONS = (
         NotHolder,
         body=ReleaseClaim,
     ),
+    revoke("POST /v1/resources/{name}/revoke", RevokeClaim),
     read(
         "POST /v1/resources/{name}/tickets/{ticket}/check",
         TokenChecked,

@@ -136,7 +136,9 @@ class HoldingRun:
 
         def deadlines() -> Deadlines:
             lease = holding.lease
-            return (0, 0) if holding.state == "lost" else (lease.grace_at_ms, lease.lost_at_ms)
+            term_at_ms = 0 if holding.state == "lost" else lease.grace_at_ms
+            # After a revocation, the command has the rest of the lease to end.
+            return term_at_ms, lease.lost_at_ms if holding.is_exclusive else 0
 
         try:
             return exit_code_of(

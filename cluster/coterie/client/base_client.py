@@ -40,9 +40,9 @@ from coterie.client.core import (
     short_polls,
     value_of,
 )
-from coterie.client.keepalives import KeepaliveBatcher, renewed_in
+from coterie.client.keepalives import KeepaliveBatcher, Renewals, renewed_in
 from coterie.client.payloads import command_of
-from coterie.client.refusals import IdempotencyKeyReused
+from coterie.client.refusals import GrantEnded, IdempotencyKeyReused
 from coterie.client.renewer import LOG, LeaseRenewer
 from coterie.client.responses import (
     ClusterState,
@@ -51,6 +51,7 @@ from coterie.client.responses import (
     LockState,
     OpenedSession,
     RenewedSession,
+    RevokeStatus,
     TokenCheck,
 )
 from coterie.client.transport import Subscriber, Transport, read_body
@@ -189,14 +190,14 @@ class BaseClient:
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: nothing was renewed, because the session must release `grants` first.
 
         Examples:
             >>> renewed = await client.keepalive(session.id)
             >>> renewed.expires_in_ms
             10000
         """
-        # Without a key, so that each attempt renews from its own sending time. With a key, a repeated
-        # response would promise time that has already passed.
+        # Without a key: nodes of release 0.2.0 would answer a repeat from storage.
         request = Request("POST", path_of("sessions", session, "keepalive"), is_repeatable=True)
         response = await self.call(request, timeout_ms=timeout_ms, policy=policy)
         renewed = value_of(response, RenewedSession)
@@ -204,8 +205,8 @@ class BaseClient:
 
     async def _send_keepalives(
         self, sessions: list[str], timeout_ms: int, policy: Policy
-    ) -> dict[str, RenewedSession]:
-        """Renew sessions, and return those that have not expired."""
+    ) -> Renewals:
+        """Renew sessions, and return the result for each."""
         if len(sessions) == 1:
             [session] = sessions
             return {session: await self.keepalive(session, timeout_ms=timeout_ms, policy=policy)}
@@ -223,6 +224,30 @@ class BaseClient:
         """
         request = Request("DELETE", path_of("sessions", session), key=new_key())
         await self.call(request, timeout_ms=timeout_ms)
+
+    async def revoke_session(
+        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
+    ) -> RevokeStatus:
+        """Make the client of a session stop and close it; it cannot be renewed any more.
+
+        Args:
+            reason, force, wait_ms: as for `revoke`.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.revoke_session(opened.session, force=True)
+            RevokeStatus(ended=True, ends_within_ms=0)
+        """
+        return await self._revoke(
+            path_of("sessions", session, "revoke"), wait_ms, reason=reason, force=force
+        )
+
+    async def _revoke(self, path: str, wait_ms: int, **fields: object) -> RevokeStatus:
+        body = {name: value for name, value in fields.items() if value is not None}
+        request = Request(
+            "POST", path, {**body, "wait": f"{wait_ms}ms"}, key=new_key(), wait_ms=wait_ms
+        )
+        return value_of(await self.call(request), RevokeStatus)
 
     def _close_session_later(self, session: str) -> None:
         """Close a session as soon as a node responds.
@@ -291,6 +316,35 @@ class BaseClient:
         body = {"session": session, "token": token}
         request = Request("POST", path_of("locks", name, "release"), body, key=new_key())
         await self.call(request, timeout_ms=timeout_ms)
+
+    async def revoke(
+        self,
+        name: str,
+        token: int | None = None,
+        *,
+        reason: str | None = None,
+        force: bool = False,
+        wait_ms: int = 0,
+    ) -> RevokeStatus:
+        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
+
+        Args:
+            token: only this grant; by default, all.
+            reason: shown to the holder.
+            force: take the lock at once. The holder may still be working, so there can be two.
+            wait_ms: how long to wait for the end of the grants.
+
+        Raises:
+            StaleToken: the lock is held, but not with this token.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> grant = await client.acquire(opened.session, "orders")
+            >>> await client.revoke("orders", reason="deploy 812")
+            RevokeStatus(ended=False, ends_within_ms=...)
+        """
+        path = path_of("locks", name, "revoke")
+        return await self._revoke(path, wait_ms, token=token, reason=reason, force=force)
 
     async def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
         """Return whether a fencing token belongs to a current grant of the lock.
@@ -583,6 +637,9 @@ class BaseClient:
 
         Repeats the request until the outcome is known or the cluster is replaced; the caller sets a time
         limit.
+
+        Raises:
+            GrantEnded: it was granted, and the grant has ended.
         """
         assert request.body is not None
         # The same key without a wait. This settles a key whose request left the queue when we closed the
@@ -596,6 +653,8 @@ class BaseClient:
                 return await self.call(probe, timeout_ms=self._timeout_ms)
             except IdempotencyKeyReused:
                 pass
+            except GrantEnded:
+                raise
             except CoterieError as error:
                 if is_refused(error):
                     return None
@@ -603,6 +662,8 @@ class BaseClient:
                 continue
             try:
                 return await self.call(again, timeout_ms=OUTCOME_WAIT_MS)
+            except GrantEnded:
+                raise
             except CoterieError as error:
                 if is_refused(error):
                     return None

@@ -8,7 +8,7 @@ import os
 import threading
 import weakref
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Literal, Self
 
 import msgspec
@@ -16,10 +16,10 @@ import msgspec
 from coterie.client.base_client import BaseClient
 from coterie.client.channel import Push
 from coterie.client.core import Request, Response, is_refused, path_of, value_of
-from coterie.client.held import Held, State
+from coterie.client.held import Held, Revocation, State
 from coterie.client.lease import Lease, Renewal
-from coterie.client.refusals import SessionExpired, SessionNotFound
-from coterie.client.renewer import CancelScope, LeaseRenewer, OnState, Owner
+from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
+from coterie.client.renewer import CancelScope, LeaseRenewer, OnState, Owner, caller
 from coterie.client.responses import OpenedSession
 from coterie.durations import Length, ms_of
 from coterie.errors import CoterieError, LockLost
@@ -31,6 +31,8 @@ CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
 # After the push of a grant, its response has this time to arrive on another connection.
 RESPONSE_LAG_S = 0.3
+# How often the close of a revoked session checks whether its other users have stopped.
+STOP_CHECK_S = 0.02
 
 
 class LocalLock:
@@ -121,6 +123,8 @@ class BaseSession:
         # Names of requested locks and so on, by the Idempotency-Key of the request.
         self._acquiring: dict[str, str] = {}
         self._holds_revision = 0
+        # Since the last renewal, by token. The response with such a grant may still be on its way.
+        self._revoked: dict[int, Revocation] = {}
         self._background: set[asyncio.Task[Any]] = set()
 
     async def __aenter__(self) -> Self:
@@ -199,6 +203,7 @@ class BaseSession:
 
         If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
         from any task. Tasks that hold something or wait under this session are cancelled.
+        A revoked session is closed only after they have stopped.
 
         Examples:
             >>> await session.close()
@@ -212,18 +217,21 @@ class BaseSession:
         # A use may have noticed a loss before the timer; report it now.
         renewer.check()
         was_refused = renewer.was_refused
-        limit_ms = CLOSE_TIMEOUT_MS if renewer.state == "held" else CLOSE_TIMEOUT_MS_IN_OUTAGE
+        is_outage = renewer.state != "held" and not renewer.is_revoked
+        limit_ms = CLOSE_TIMEOUT_MS_IN_OUTAGE if is_outage else CLOSE_TIMEOUT_MS
         renewer.stop()
         for task in list(self._background):
             task.cancel()
         # Continues if the caller is cancelled: other clients wait for what the session holds. `wait`
         # does not cancel the caller if the client cancels the task.
-        closing = self.client._in_background(self._close(None if was_refused else limit_ms))
+        closing = self.client._in_background(
+            self._close(None if was_refused else limit_ms, caller())
+        )
         await asyncio.wait({closing})
 
     async def _open(self) -> OpenedSession:
         if self._resume is not None:
-            with contextlib.suppress(SessionExpired, SessionNotFound):
+            with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
                 renewed = await self.client.keepalive(self._resume)
                 found = (await self._read(self._resume)).body
                 self._resumed = found["holds"]
@@ -241,10 +249,18 @@ class BaseSession:
         with contextlib.suppress(CoterieError):
             await self.client.close_session((await opening).session)
 
-    async def _close(self, limit_ms: int | None) -> None:
+    async def _close(self, limit_ms: int | None, closer: object) -> None:
         await asyncio.gather(*self._background, return_exceptions=True)
         if limit_ms is None:
             return
+        until_ms = self.client.clock() + limit_ms
+        while self._renewer.is_revoked and any(
+            each._is_used_by_others(closer) for each in self._held
+        ):
+            if self.client.clock() >= until_ms:
+                # The session ends with its TTL.
+                return
+            await asyncio.sleep(STOP_CHECK_S)
         try:
             await self.client.close_session(self._id, timeout_ms=limit_ms)
         except CoterieError as error:
@@ -302,11 +318,17 @@ class BaseSession:
             raise RuntimeError("the session is not open; use `async with` or `await open()`")
         return self._own_renewer
 
-    def _take_resumed(self, kind: str, name: str, part: str = "") -> dict[str, Any] | None:
-        """Return an object that the resumed session holds and that was not acquired again yet."""
+    def _take_resumed(
+        self, kind: str, name: str, is_wanted: Callable[[str], bool] = lambda _: True
+    ) -> dict[str, Any] | None:
+        """Return an object that the resumed session holds and that was not acquired again yet.
+
+        Args:
+            is_wanted: selects by the part of the object.
+        """
         for found in self._resumed:
             is_it = (found["kind"], found["name"]) == (kind, name)
-            if is_it and found.get("part", "").startswith(part):
+            if is_it and is_wanted(found.get("part", "")):
                 self._resumed.remove(found)
                 return found
         return None
@@ -345,6 +367,7 @@ class BaseSession:
         except CoterieError:
             # The next renewal reports it again.
             return
+        self._on_revoked(found.revoked)
         units = {hold.token: hold.units for hold in found.holds}
         for each, grant in held:
             each._compare(grant, units)
@@ -357,8 +380,29 @@ class BaseSession:
         if all(each._grant is None or each._grant.token in compared for each in self._held):
             self._holds_revision = found.holds_revision
 
+    def _on_revoked(self, revocations: Iterable[Revocation]) -> None:
+        """Stop the users of revoked grants. Each grant is released when its user has stopped."""
+        revoked = {each.token: each for each in revocations}
+        renewer = self._renewer
+        if (whole := revoked.get(self._token)) is not None and renewer.state != "lost":
+            renewer.is_revoked = True
+            renewer.lose(whole.describe(f"session {self._id}"))
+        elif revoked:
+            self._revoked |= revoked
+            for each in list(self._held):
+                each._revoke(revoked)
+
+    def _on_refusal(self, error: Revoked, timeout_ms: int) -> None:
+        """Handle a renewal that was refused because of a revocation."""
+        grants = msgspec.convert(error.grants, list[Revocation])
+        self._on_revoked(grants)
+        # A renewal of several sessions does not list grants, and a grant's response may be stuck.
+        if not grants or self._acquiring:
+            self._compare_soon(timeout_ms)
+
     def _on_revision(self, revision: int, timeout_ms: int) -> None:
         """Compare in the background if other clients have changed what the session holds."""
+        self._revoked.clear()
         if revision != self._holds_revision:
             self._compare_soon(timeout_ms)
 
@@ -368,9 +412,9 @@ class BaseSession:
     def _on_pushes(self, pushes: list[Push]) -> None:
         """React now to changes that the next renewal would report."""
         renewer = self._renewer
-        if renewer.state == "lost":
+        if not renewer.is_exclusive:
             return
-        granted, taken = set(), set()
+        granted, taken, revoked = set(), set(), []
         for name, data in pushes:
             if name in {"expired", "closed"}:
                 renewer.was_refused = True
@@ -380,8 +424,11 @@ class BaseSession:
                 renewer.renew_early()
             elif name == "granted":
                 granted.add(data["name"])
+            elif name == "revoked" and "force" in data:
+                revoked.append(msgspec.convert(data, Revocation))
             elif name in {"released", "revoked", "lost"}:
                 taken.add(data["token"])
+        self._on_revoked(revoked)
         if taken and any(each._grant and taken & each._tokens(each._grant) for each in self._held):
             self._compare_soon(renewer.lease.interval_ms)
         if keys := {key for key, name in self._acquiring.items() if name in granted}:
@@ -407,6 +454,7 @@ class _SessionView(msgspec.Struct, frozen=True):
     waits: list[_Wait]
     holds_revision: int
     next: str | None = None
+    revoked: list[Revocation] = []
 
 
 def _renewing(session: BaseSession) -> Callable[[int], Awaitable[Renewal]]:
@@ -417,7 +465,12 @@ def _renewing(session: BaseSession) -> Callable[[int], Awaitable[Renewal]]:
     batcher, name, reference = session.client._keepalive_batcher(), session.id, weakref.ref(session)
 
     async def renew(timeout_ms: int) -> Renewal:
-        renewed = await batcher.renew(name, within_ms=timeout_ms)
+        try:
+            renewed = await batcher.renew(name, within_ms=timeout_ms)
+        except Revoked as error:
+            if (session := reference()) is not None:
+                session._on_refusal(error, timeout_ms)
+            raise
         if (session := reference()) is not None:
             session._on_revision(renewed.holds_revision, timeout_ms)
         return Renewal(renewed.expires_in_ms, renewed.sent_ms)

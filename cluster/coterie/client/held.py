@@ -45,6 +45,22 @@ class Grant(msgspec.Struct, frozen=True):
     body: dict[str, Any]
 
 
+class Revocation(msgspec.Struct, frozen=True):
+    """A grant or a session that was revoked. With `force`, the cluster has already taken it."""
+
+    kind: str
+    name: str
+    token: int
+    reason: str | None = None
+    part: str = ""
+    force: bool = False
+
+    def describe(self, subject: str) -> str:
+        """Return the reason for the loss."""
+        how = " by force" if self.force else ""
+        return f"{subject} was revoked{how}" + (f" ({self.reason})" if self.reason else "")
+
+
 class Held:
     """Something that can be held.
 
@@ -64,6 +80,8 @@ class Held:
         self._grant: Grant | None = None
         self._why_lost: str | None = None
         self._why_interrupted: str | None = None
+        # It is lost, but the cluster keeps it until it is released.
+        self._is_revoked = False
         # Key of the listener. The renewer must not refer to this object, whose end it has to notice.
         self._key = object()
         self._scope: CancelScope | None = None
@@ -129,9 +147,16 @@ class Held:
         return "lost" if self._why_lost is not None else self._renewer.state
 
     @property
-    def _is_exclusive(self) -> bool:
-        """Whether no other client can get it before it is released."""
-        return self.state != "lost"
+    def is_exclusive(self) -> bool:
+        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
+        own = self._own()
+        if own._grant is None:
+            return True
+        return (own._why_lost is None or own._is_revoked) and own._renewer.is_exclusive
+
+    def _is_used_by_others(self, user: object) -> bool:
+        """Return whether a task or thread other than this one may still work under it."""
+        return self._grant is not None
 
     def _current_grant(self) -> Grant:
         """Return the grant. It is read only once, because another thread may release it.
@@ -183,6 +208,14 @@ class Held:
         if self._scope is not None:
             self._scope.cancel(self._loss())
 
+    def _revoke(self, revoked: Mapping[int, Revocation]) -> None:
+        """Mark it as lost if one of its tokens is among these."""
+        tokens = () if self._grant is None else sorted(self._tokens(self._grant) & revoked.keys())
+        if found := [revoked[token] for token in tokens]:
+            was_taken = self._why_lost is not None and not self._is_revoked
+            self._is_revoked = not was_taken and not any(each.force for each in found)
+            self._lose(found[0].describe("it"))
+
     def _forget(self) -> None:
         """Set the state to `free` after a loss."""
         if self._grant is not None:
@@ -209,6 +242,7 @@ class Held:
             units: units by token of everything the session holds; 0 for objects without units.
         """
         if grant is self._grant and not self._tokens(grant) <= units.keys():
+            self._is_revoked = False
             self._lose("it was taken away")
 
     def _tokens(self, grant: Grant) -> set[int]:
@@ -330,6 +364,11 @@ class Acquirable(Held):
         except LockLost:
             if reports_loss:
                 raise
+
+    def _is_used_by_others(self, user: object) -> bool:
+        return (
+            self._grant is not None and self._user is not None and self._user() not in {user, None}
+        )
 
     async def _acquire(self, wait: Length | None) -> int:
         raise NotImplementedError

@@ -7,6 +7,7 @@ release. The classes after it define the requests.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Coroutine, Mapping
 from typing import Any, ClassVar, TypeVar, cast
 
@@ -54,6 +55,8 @@ class HeldBySession(Acquirable):
         super()._clear()
         # Held together with the present grant.
         self._local_locks: list[LocalLock] = []
+        # Of an acquire that has its grant, and waits for a renewal.
+        self._acquire_scope: CancelScope | None = None
 
     @property
     def _renewer(self) -> LeaseRenewer:
@@ -61,6 +64,8 @@ class HeldBySession(Acquirable):
 
     async def check(self) -> bool:
         """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        A revoked grant is held until it is released; the result is False once the client knows of it.
 
         Examples:
             >>> async with session.lock("orders") as lock:
@@ -71,7 +76,7 @@ class HeldBySession(Acquirable):
         is_valid = await self._is_valid(grant)
         if not is_valid and grant is own._grant:
             own._lose(f"token {grant.token} is not valid any more")
-        return is_valid
+        return is_valid and own._why_lost is None
 
     # What subclasses define.
 
@@ -116,23 +121,39 @@ class HeldBySession(Acquirable):
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
             await asyncio.sleep(0)
             renewer.demand()
-        with CancelScope(renewer):
-            local_locks = await self._acquire_locally(until_ms)
-            grant = await self._resumed_grant() or await self._request_grant(until_ms, local_locks)
+        with CancelScope(renewer) as scope:
+            grant = None
+            while grant is None:
+                local_locks = await self._acquire_locally(until_ms)
+                grant = await self._resumed_grant() or await self._request_grant(
+                    until_ms, local_locks
+                )
             self._grant, self._local_locks, self._why_lost = grant, local_locks, None
+            self._is_revoked = False
             self.session._held.add(self)
             # A comparison before the response arrived may have missed the end of the grant.
             self.session._holds_revision = -1
+            self._acquire_scope = scope
             try:
+                self._revoke(self.session._revoked)
+                if self._why_lost is not None:
+                    raise self._loss()
                 # Renewals may have failed during the wait: do not start work in the grace time.
                 await renewer.until_held()
             except (asyncio.CancelledError, LockLost):
                 if self._grant is grant:
                     self._release_in_background(grant)
                 raise
+            finally:
+                self._acquire_scope = None
         if self._on_state is not None:
             renewer.listen(self._key, self._on_state)
         return grant.token
+
+    def _lose(self, reason: str) -> None:
+        super()._lose(reason)
+        if self._acquire_scope is not None:
+            self._acquire_scope.cancel(self._loss())
 
     async def _acquire_locally(self, until_ms: int) -> list[LocalLock]:
         """Wait for other tasks of this session."""
@@ -152,8 +173,11 @@ class HeldBySession(Acquirable):
             raise
         return acquired
 
-    async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant:
-        """Repeat the request until it is granted. After a failure, the local locks are released."""
+    async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant | None:
+        """Repeat the request until it is granted; return None if the grant ended before its response.
+
+        Without a grant, the local locks are released.
+        """
         client = self.session.client
         path, fields = self._acquire_request()
         while True:
@@ -173,13 +197,13 @@ class HeldBySession(Acquirable):
                     # Other tasks wait until the outcome of the request is known.
                     self._in_background(self._release_unused(request), local_locks)
                 raise
+            except GrantEnded as error:
+                await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
+                return None
             except BaseException as error:
                 # A node has noticed a broken connection and removed the request from the queue, before the
                 # repeated request arrived.
                 if isinstance(error, Withdrawn) and left_ms > 0:
-                    continue
-                # The grant ended before a repeat of the request got its response.
-                if isinstance(error, GrantEnded):
                     continue
                 # One request cannot wait longer; the next one keeps the queue position.
                 if isinstance(error, Occupied) and all_left_ms > left_ms:
@@ -197,18 +221,28 @@ class HeldBySession(Acquirable):
             finally:
                 del self.session._acquiring[key]
 
+    async def _release_rest(self, ended: GrantEnded) -> None:
+        """Release what is left of a grant that ended before its response arrived.
+
+        If it was taken by force, the session cannot be renewed without this release.
+        """
+        # Only the token counts, so the unknown name of a ticket does not matter.
+        await self._send_release(Grant(ended.token, {"ticket": ended.name}))
+
     async def _release_unused(self, request: Request) -> None:
         """Release what an abandoned request may have been granted.
 
         It would be held until the end of the session otherwise.
         """
-        try:
-            response = await self.session.client._outcome(request)
+        # After these errors, the response is invalid, or everything ends with the session.
+        with contextlib.suppress(Indefinite, ClientClosed):
+            try:
+                response = await self.session.client._outcome(request)
+            except GrantEnded as error:
+                await self._release_rest(error)
+                return
             if response is not None:
                 await self._send_release(self._grant_in(response.body))
-        except (Indefinite, ClientClosed):
-            # The response is invalid, or everything ends with the session.
-            return
 
     # Release.
 
@@ -384,6 +418,19 @@ class Locks(HeldBySession):
                 await super()._send_release(Grant(lock["token"], {"locks": [lock]}))
         return refusal
 
+    async def _release_rest(self, ended: GrantEnded) -> None:
+        # The refusal names only one lock, and the session may still hold the others.
+        while self._renewer.left_ms:
+            try:
+                view = (await self.session._read(self.session.id)).body
+            except CoterieError:
+                await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
+                continue
+            for lock in (*view["holds"], *view.get("revoked", ())):
+                if lock["kind"] == "lock" and lock["name"] in self._modes:
+                    await super()._send_release(Grant(lock["token"], {"locks": [lock]}))
+            return
+
     async def _is_valid(self, grant: Grant) -> bool:
         for name, token in _tokens_in(grant).items():
             if not (await self.session.client.check(name, token)).valid:
@@ -530,7 +577,8 @@ class Units(HeldBySession):
 class Claim(HeldBySession):
     """A ticket issued by another session.
 
-    The claim is lost when the issuer revokes the ticket, or ends.
+    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `async with` does:
+    until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
         >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
@@ -587,10 +635,13 @@ class Claim(HeldBySession):
         # A session can hold several tickets: each claim gets another one.
         body: dict[str, object] = {"another": True}
         if self._requested is not None:
-            body = {"ticket": self._requested}
-        elif (held := self.session._take_resumed("ticket", self.name, CLAIMED)) is not None:
+            body["ticket"] = self._requested
+        if (held := self.session._take_resumed("ticket", self.name, self._is_wanted)) is not None:
             body = {"ticket": held["part"].removeprefix(CLAIMED)}
         return path_of("resources", self.name, "claim"), body
+
+    def _is_wanted(self, part: str) -> bool:
+        return part.startswith(CLAIMED) and self._requested in {None, part.removeprefix(CLAIMED)}
 
     def _release_request(self, grant: Grant) -> Request:
         path = path_of("resources", self.name, "release")
@@ -601,7 +652,7 @@ class Claim(HeldBySession):
         return await _check(self.session, path, grant.token)
 
     def _exclusive_names(self) -> tuple[str, ...]:
-        # Like a lock, a ticket requested by name is granted again to the session that holds it.
+        # At feature level 1, a ticket requested by name is granted again to the session that holds it.
         return () if self._requested is None else (f"{self.name}\0{self._requested}",)
 
 
@@ -661,7 +712,7 @@ class Offer(Held):
         self.session._offers[self.name] = self
 
     async def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it loses it immediately.
+        """Revoke the ticket. A session that has claimed it must stop and release it.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1")

@@ -15,16 +15,19 @@ from typing import TypeAlias
 import msgspec
 
 from coterie.client.core import Policy
-from coterie.client.refusals import SessionExpired
+from coterie.client.refusals import Revoked, SessionExpired
 from coterie.client.renewer import LeaseRenewer
 from coterie.client.responses import RenewedSession
-from coterie.errors import Indefinite
+from coterie.errors import Indefinite, Refused
 
 # Limit of one request.
 SESSIONS_MAX = 1_000
 
-SendKeepalives: TypeAlias = Callable[[list[str], int, Policy], Awaitable[dict[str, RenewedSession]]]
-"""Renews sessions within so many milliseconds, and returns those that have not expired."""
+Renewals: TypeAlias = dict[str, RenewedSession | Refused]
+"""The result for each session."""
+
+SendKeepalives: TypeAlias = Callable[[list[str], int, Policy], Awaitable[Renewals]]
+"""Renews sessions within so many milliseconds."""
 
 
 class _Waiter(msgspec.Struct, frozen=True, eq=False):
@@ -60,6 +63,7 @@ class KeepaliveBatcher:
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: it must release a grant first.
         """
         loop = asyncio.get_running_loop()
         waiter = _Waiter(session, within_ms, loop.create_future())
@@ -113,21 +117,14 @@ class KeepaliveBatcher:
         for waiter in waiters:
             if waiter.result.done():
                 continue
-            if waiter.session in renewed:
-                waiter.result.set_result(renewed[waiter.session])
+            if isinstance(result := renewed[waiter.session], Refused):
+                waiter.result.set_exception(result)
             else:
-                expired = SessionExpired(
-                    f"session {waiter.session} has expired",
-                    status=410,
-                    reason={"session": waiter.session},
-                )
-                waiter.result.set_exception(expired)
+                waiter.result.set_result(result)
 
 
-def renewed_in(
-    body: dict[str, object], sessions: list[str], sent_ms: int
-) -> dict[str, RenewedSession]:
-    """Return the sessions that a response reports as renewed.
+def renewed_in(body: dict[str, object], sessions: list[str], sent_ms: int) -> Renewals:
+    """Return the result that a response reports for each session.
 
     Raises:
         Indefinite: the response does not contain the result for each session.
@@ -138,16 +135,22 @@ def renewed_in(
         raise Indefinite(f"invalid response to a renewal: {error}", code="bad_answer") from error
     if not set(sessions) <= results.alive.keys() | set(results.expired):
         raise Indefinite("the response does not contain each session", code="bad_answer")
-    return {
-        session: RenewedSession(
-            session, results.alive[session], sent_ms, results.holds_revisions.get(session, 0)
-        )
-        for session in sessions
-        if session in results.alive
-    }
+    return {session: results.of(session, sent_ms) for session in sessions}
 
 
 class _Renewed(msgspec.Struct, frozen=True):
     alive: dict[str, int]
     expired: list[str]
     holds_revisions: dict[str, int] = {}
+    revoked: frozenset[str] = frozenset()
+
+    def of(self, session: str, sent_ms: int) -> RenewedSession | Refused:
+        if session in self.alive:
+            revision = self.holds_revisions.get(session, 0)
+            return RenewedSession(session, self.alive[session], sent_ms, revision)
+        if session in self.revoked:
+            reason: dict[str, object] = {"session": session, "grants": []}
+            return Revoked(f"session {session} has a revoked grant", status=409, reason=reason)
+        return SessionExpired(
+            f"session {session} has expired", status=410, reason={"session": session}
+        )

@@ -333,6 +333,29 @@ class IdempotencyKeyReused(KnownRefusal):
     code = "idempotency_key_reused"
 
 
+class Revoked(KnownRefusal):
+    """The session was not renewed, because it has not released a revoked grant.
+
+    Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is
+    refused, but it counts.
+    """
+
+    code = "revoked"
+    words = ("session", "grants")
+    session: str
+    grants: list[dict[str, Any]]
+
+
+class TooManyGrants(KnownRefusal):
+    """The object has too many grants for one revocation."""
+
+    code = "too_many_grants"
+    words = ("kind", "name", "limit")
+    kind: str
+    name: str
+    limit: int
+
+
 class LockHeld(Occupied):
     """The lock is held.
 
@@ -759,6 +782,8 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         QueueFull,
         Withdrawn,
         IdempotencyKeyReused,
+        Revoked,
+        TooManyGrants,
         LockHeld,
         SemaphoreNotFound,
         SemaphoreFull,

@@ -118,6 +118,7 @@ class LeaseRenewer:
     Attributes:
         loop: the event loop.
         was_refused: the cluster has ended the lease.
+        is_revoked: it is lost because the cluster has asked its holder to stop.
     """
 
     def __init__(
@@ -150,6 +151,7 @@ class LeaseRenewer:
         self._changed = asyncio.Event()
         self.is_stopped = False
         self.was_refused = False
+        self.is_revoked = False
 
     # For users of the lease.
 
@@ -164,6 +166,13 @@ class LeaseRenewer:
     def left_ms(self) -> int:
         """Time until the lease is lost without a renewal."""
         return 0 if self.state == "lost" else max(0, self.lease.lost_at_ms - self.clock())
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether the cluster still keeps it for its holder. A revoked lease is kept until its end."""
+        if self.is_revoked:
+            return not self.was_refused and self.clock() < self.lease.lost_at_ms
+        return self.state != "lost"
 
     def demand(self) -> None:
         """Return if the lease is not lost.

@@ -39,6 +39,13 @@ class LockGrant(msgspec.Struct, frozen=True):
     session: str
 
 
+class RevokeStatus(msgspec.Struct, frozen=True):
+    """Whether the revoked grants have ended; if not, the longest time until they do."""
+
+    ended: bool
+    ends_within_ms: int
+
+
 class TokenCheck(msgspec.Struct, frozen=True):
     """Whether a token belongs to a current grant, and the newest token."""
 

@@ -36,7 +36,7 @@ class Interruptible(Protocol):
     """The argument of a handler: a job, a task or a leadership."""
 
     @property
-    def _is_exclusive(self) -> bool:
+    def is_exclusive(self) -> bool:
         """Whether no other client can get it before it is released."""
 
     def _interrupt(self, reason: str) -> None:
@@ -283,7 +283,7 @@ class Service:
             is_late = limit.expired()
             held._interrupt("it ran for too long" if is_late else f"the {self._name} was stopped")
             # If no other client can get it in the meantime, wait until the function ends.
-            may_wait = held._is_exclusive and not is_late
+            may_wait = held.is_exclusive and not is_late
             try:
                 await first_of({thread, self._notice}, None if may_wait else NOTICE_S)
             finally:

@@ -29,7 +29,7 @@ from coterie.client.failures import failure_of
 from coterie.client.held import Grant
 from coterie.client.objects import BaseObject
 from coterie.client.payloads import payload_in, payload_of
-from coterie.client.refusals import NotFound, PoolNotFound
+from coterie.client.refusals import NotFound, PoolNotFound, Revoked
 from coterie.client.renewer import LOG, LeaseRenewer, call_safely
 from coterie.client.service import GRACE, Handler, first_of
 from coterie.client.session import Session
@@ -216,9 +216,9 @@ class Task(Attempt):
         return self.session._renewer
 
     @property
-    def _is_exclusive(self) -> bool:
-        # The cluster does not assign a task that it took away before the runner reports that it has stopped.
-        return self.session.state != "lost"
+    def is_exclusive(self) -> bool:
+        """Whether its session lasts: a removed or revoked task is not assigned before it has stopped."""
+        return self._renewer.is_exclusive
 
     async def done(self) -> None:
         """Finish the task.
@@ -467,7 +467,15 @@ class Runner(AttemptService):
         path = path_of("pools", self._pool, "work")
         # Repeating the request returns the same tasks.
         request = Request("POST", path, body, wait_ms=wait_ms, is_repeatable=True)
-        return (await self._client.call(request)).body
+        try:
+            return (await self._client.call(request)).body
+        except Revoked as error:
+            session._on_refusal(error, self._tick_ms)
+            session.demand()
+            # The other tasks continue, as long as the revoked ones are released in time.
+            held = [task._grant.body for task, _ in self._assigned.values() if task._grant]
+            revoked = [{"id": grant["part"], "token": grant["token"]} for grant in error.grants]
+            return {"tasks": held, "given_back": revoked}
 
     async def _release_stopped(self, session: Session, given_back: list[dict[str, Any]]) -> None:
         """Release tasks that the cluster took away and whose functions have ended."""

@@ -57,6 +57,12 @@ _LOCKS: Final = (
     ExampleRequest("list sessions", "GET /v1/sessions?limit=10"),
     ExampleRequest("list locks by prefix", "GET /v1/locks?prefix=ord&limit=10"),
     ExampleRequest(
+        "ask the holder to stop and release",
+        "POST /v1/locks/orders/revoke",
+        {"reason": "deploy 812"},
+    ),
+    ExampleRequest("the holder cannot renew", "POST /v1/sessions/<worker>/keepalive", status=409),
+    ExampleRequest(
         "release the lock",
         "POST /v1/locks/orders/release",
         {"session": "<worker>", "token": "<lock>"},
@@ -108,6 +114,7 @@ _SEMAPHORES: Final = (
     ExampleRequest("check a token", "POST /v1/semaphores/printers/check", {"token": "<units>"}),
     ExampleRequest("show a semaphore", "GET /v1/semaphores/printers"),
     ExampleRequest("list semaphores by prefix", "GET /v1/semaphores?prefix=pri"),
+    ExampleRequest("revoke one grant", "POST /v1/semaphores/printers/revoke", {"token": "<units>"}),
     ExampleRequest(
         "release both units",
         "POST /v1/semaphores/printers/release",
@@ -131,6 +138,9 @@ _BARRIERS: Final = (
     ),
     ExampleRequest("show a barrier", "GET /v1/barriers/import"),
     ExampleRequest("list barriers", "GET /v1/barriers"),
+    ExampleRequest(
+        "ask a member to leave", "POST /v1/barriers/import/revoke", {"token": "<inside>"}
+    ),
     ExampleRequest(
         "leave, and wait for the others",
         "POST /v1/barriers/import/leave",
@@ -164,6 +174,7 @@ _TICKETS: Final = (
     ExampleRequest("show a ticket", "GET /v1/resources/gpus/tickets/gpu-1"),
     ExampleRequest("show a resource", "GET /v1/resources/gpus"),
     ExampleRequest("list resources", "GET /v1/resources?limit=10"),
+    ExampleRequest("revoke a claim", "POST /v1/resources/gpus/revoke", {"ticket": "gpu-1"}),
     ExampleRequest(
         "release the ticket",
         "POST /v1/resources/gpus/release",
@@ -324,6 +335,9 @@ _TASKS: Final = (
     ExampleRequest("show a pool", "GET /v1/pools/reports?limit=10"),
     ExampleRequest("list pools", "GET /v1/pools?limit=10"),
     ExampleRequest(
+        "ask a worker to stop a task", "POST /v1/pools/reports/revoke", {"task": "import 7"}
+    ),
+    ExampleRequest(
         "release the task after a failure, to retry it later",
         "POST /v1/pools/reports/release",
         {
@@ -368,6 +382,9 @@ _BATCHES: Final = (
 )
 
 _ERRORS: Final = (
+    ExampleRequest(
+        "revoke a session", "POST /v1/sessions/<other>/revoke", {"reason": "host is retired"}
+    ),
     ExampleRequest("close a session", "DELETE /v1/sessions/<other>", status=204),
     ExampleRequest("the session has ended", "GET /v1/sessions/<other>", status=410),
     ExampleRequest(

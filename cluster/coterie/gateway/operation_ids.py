@@ -18,6 +18,8 @@ _IRREGULAR: Final = {
     "DELETE /v1/resources/{name}/tickets/{ticket}": "revokeTicket",
     "POST /v1/resources/{name}/claim": "claimTicket",
     "POST /v1/resources/{name}/release": "releaseTicket",
+    "POST /v1/resources/{name}/revoke": "revokeClaim",
+    "POST /v1/pools/{name}/revoke": "revokeTasks",
     "POST /v1/fifos": "createFifo",
     "POST /v1/fifos/{fifo}/tickets": "joinFifo",
     "POST /v1/fifos/{fifo}/tickets/{ticket}/wait": "awaitTurn",

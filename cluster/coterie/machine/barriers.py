@@ -38,6 +38,7 @@ from coterie.machine.events import Event
 from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
+    Grant,
     Primitive,
     Record,
     Table,
@@ -213,11 +214,23 @@ class Barriers(Primitive):
     # The interface of a primitive.
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Remove a member whose session has ended."""
+        """Remove a member whose session has ended, or that is revoked by force."""
         name = thing[1]
         if not self._by_name[name].members.pop(session.id).has_left:
             self._core.events.append(Event("lost", KIND, name, session.id, token))
         self._core.unsettle(KIND, name)
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the members that have not left."""
+        barrier = self._by_name.get(name)
+        for session, member in () if barrier is None else barrier.members.items():
+            if not member.has_left:
+                yield Grant(self._core.holder(session), _owned(name), member.token)
+
+    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+        """Return whether a member has not left. Its grant stays until the round ends."""
+        is_member = super().is_in_use(session, thing, token)
+        return is_member and not self._by_name[thing[1]].members[session.id].has_left
 
     def leave(self, place: BarrierQueueEntry) -> None:
         """Remove a request that no longer waits."""
@@ -293,9 +306,8 @@ class Barriers(Primitive):
 
     def _refresh(self, entered: BarrierEntered) -> Outcome | None:
         session = self._core.sessions.get(entered.session)
-        if session is None or session.owned.get(_owned(entered.name)) != entered.token:
-            return None
-        return None if self._by_name[entered.name].members[session.id].has_left else entered
+        is_inside = session and self.is_in_use(session, _owned(entered.name), entered.token)
+        return entered if is_inside else None
 
     def _are_there(self, barrier: Barrier, count: int) -> bool:
         """Return whether this number of live sessions wait to enter."""

@@ -14,18 +14,22 @@ from typing import TypeVar
 from coterie.api import levels, limits
 from coterie.api.base import Outcome, Queued, QueueFull, SessionExpired, SessionNotFound
 from coterie.api.primitives import COLLECTIONS
+from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.machine.deadlines import WAIT_ENDS, Deadlines
 from coterie.machine.entry import RequestId, RequestOutcome
-from coterie.machine.events import Event
+from coterie.machine.events import PARTS, Event
 from coterie.machine.names import Sorted
 from coterie.machine.parked import KeptPosition, KeptPositions, Parked, QueueEntry
-from coterie.machine.primitive import Primitive
+from coterie.machine.primitive import Grant, Primitive
 from coterie.machine.quotas import Quotas
 from coterie.machine.requests import Receivers, RequestMemory
-from coterie.machine.sessions import Session, Sessions
+from coterie.machine.sessions import Revocation, Session, Sessions
 from coterie.machine.tokens import Tokens
 
 T = TypeVar("T")
+
+REVOCATION = "revocation"
+"""Kind of the waits for the end of revoked grants. They are settled by the id of a session."""
 
 
 class Core:
@@ -125,15 +129,54 @@ class Core:
             self._dismiss(session, place)
         return None
 
+    def holder(self, session_id: str) -> Session:
+        """Return the session of a grant or a queue entry, which is live or ending."""
+        session = self.sessions.owner(session_id)
+        assert session is not None, "a grant or a queue entry of a session that has ended"
+        return session
+
     def gone(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
         return self.sessions.refusal(session_id)
 
+    def refusal_to_renew(self, session: Session) -> Revoked:
+        """Return the refusal of a renewal, for a session with a revocation."""
+        return Revoked(session.id, session.revoked_grants(self.at_level(limits.REVOKED_GRANTS_MAX)))
+
     def no_room(self, session: Session) -> QueueFull | None:
         """Return the refusal if a session holds and waits for as many objects as it may."""
-        if session.things + self.headroom > limits.OWNED_PER_SESSION_MAX:
+        if (
+            session.things + len(session.revoked or ()) + self.headroom
+            > limits.OWNED_PER_SESSION_MAX
+        ):
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         return None
+
+    def revoke(self, grant: Grant, reason: str | None, *, force: bool = False) -> None:
+        """Refuse the renewals of a session until it has released a grant. With `force`, take it now."""
+        session, thing, token, part = grant
+        kind, name, _ = thing
+        if session.revoked is None:
+            session.revoked = {}
+        if token in session.revoked and not force:
+            return
+        revoked = RevokedGrant(kind, name, token, reason, part, force)
+        session.revoked[token] = Revocation(revoked, thing)
+        more = ((PARTS[kind], part),) if part else ()
+        self.events.append(
+            Event(
+                "revoked",
+                kind,
+                name,
+                session.id,
+                token,
+                (*more, ("reason", reason), ("force", force)),
+            )
+        )
+        if force:
+            self.primitives[kind].free(session, thing, token)
+            session.lost(thing)
+            self.unsettle(REVOCATION, session.id)
 
     def end(self, session: Session, why: str) -> None:
         """End a live session, or begin to if this is too much work for the current entry.
@@ -211,6 +254,8 @@ class Core:
         if places is not None:
             for place in places.values():
                 self._dismiss(session, place)
+        if session.revoked:
+            self.unsettle(REVOCATION, session.id)
 
     def _dismiss(self, session: Session, place: QueueEntry) -> None:
         """Remove an entry that its session no longer lists, and refuse its requests."""
@@ -220,9 +265,7 @@ class Core:
             self._tell(parked, expired)
 
     def _owner(self, place: QueueEntry) -> Session:
-        session = self.sessions.owner(place.session or "")
-        assert session is not None, "a queue entry of a session that has ended"
-        return session
+        return self.holder(place.session or "")
 
     # Waiting.
 

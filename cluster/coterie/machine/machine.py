@@ -54,6 +54,7 @@ from coterie.machine.parked import Parked
 from coterie.machine.primitive import Check, Handler, Primitive, Refresh
 from coterie.machine.repeats import Repeats
 from coterie.machine.requests import OriginOutcomes
+from coterie.machine.revocations import Revocations
 from coterie.machine.rooms import Rooms
 from coterie.machine.semaphores import Semaphores
 from coterie.machine.sessions import Session, next_sweep, principal_of
@@ -140,6 +141,7 @@ class Machine:
         self.tasks = Tasks(core)
         self.barriers = Barriers(core)
         self.access = Access(core)
+        self.revocations = Revocations(core)
         self.primitives: tuple[Primitive, ...] = (
             self.locks,
             self.semaphores,
@@ -150,6 +152,7 @@ class Machine:
             self.tasks,
             self.barriers,
             self.access,
+            self.revocations,
         )
         core.add(self.primitives)
         self.history = EventLog()
@@ -173,6 +176,7 @@ class Machine:
             self._timers.update(primitive.timers)
             self.checks.update(primitive.checks)
             self.refreshers.update(primitive.refreshers)
+        self.revocations.follow_releases(self._handlers)
         self._repeats = Repeats(core, self._handlers, self.refreshers)
         self._handlers[Batch] = Batches(core, self._handlers, self.checks).carry_out
 
@@ -433,6 +437,8 @@ class Machine:
         session = self.sessions.get(opened.session)
         if session is None:
             return None
+        if session.revoked:
+            return self.core.refusal_to_renew(session)
         session.renew(self.core.now_ms)
         return opened
 
@@ -440,6 +446,8 @@ class Machine:
         session = self.sessions.get(command.session)
         if session is None:
             return self.sessions.refusal(command.session)
+        if session.revoked:
+            return self.core.refusal_to_renew(session)
         session.renew(self.core.now_ms)
         return SessionRenewed(
             session.id, session.deadline_ms - self.core.now_ms, session.holds_revision
@@ -448,15 +456,20 @@ class Machine:
     def _keep_alive_many(self, command: KeepAliveMany, _: RequestId) -> Outcome:
         alive: list[tuple[str, int, int]] = []
         gone: list[str] = []
+        revoked: list[str] = []
         for session_id in command.sessions:
             session = self.sessions.get(session_id)
             if session is None:
                 gone.append(session_id)
+            elif session.revoked:
+                # A client that does not know revocations stops too.
+                gone.append(session_id)
+                revoked.append(session_id)
             else:
                 session.renew(self.core.now_ms)
                 expires_in_ms = session.deadline_ms - self.core.now_ms
                 alive.append((session.id, expires_in_ms, session.holds_revision))
-        return SessionsRenewed(tuple(alive), tuple(gone))
+        return SessionsRenewed(tuple(alive), tuple(gone), tuple(revoked))
 
     def _close_session(self, command: CloseSession, _: RequestId) -> Outcome:
         session = self.sessions.get(command.session)

@@ -108,6 +108,15 @@ class Blocker(NamedTuple):
     note: str | None = None
 
 
+class Grant(NamedTuple):
+    """A grant that can be revoked. `part` is the name of its ticket or task; else it is empty."""
+
+    session: Session
+    thing: Owned
+    token: int
+    part: str = ""
+
+
 class Primitive:
     """One kind of objects, such as locks.
 
@@ -142,8 +151,19 @@ class Primitive:
         """
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Release a grant of a session that is ending or has ended. The caller updates the session."""
+        """Release a grant whose session is ending or has ended, or that is taken by force.
+
+        The caller updates the session.
+        """
         raise NotImplementedError
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the current grants of an object, for a revocation."""
+        raise NotImplementedError
+
+    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+        """Return whether a session still holds a grant, and has not released it."""
+        return session.owned.get(thing) == token
 
     def leave(self, place: Any) -> None:
         """Remove an entry from its queue without a grant.

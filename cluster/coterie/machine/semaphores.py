@@ -51,6 +51,7 @@ from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
     Check,
+    Grant,
     Primitive,
     Record,
     Table,
@@ -265,12 +266,18 @@ class Semaphores(Primitive):
     # The interface of primitives.
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Release the grant of a session that has ended."""
+        """Release the grant of a session that has ended, or one that is taken by force."""
         name = thing[1]
         units = self.units(name, token)
         self._take(name, token, units)
         more = (("units", units),)
         self._core.events.append(Event("lost", KIND, name, session.id, token, more))
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the grants of a semaphore."""
+        semaphore = self._by_name.get(name)
+        for token, grant in () if semaphore is None else semaphore.holders.items():
+            yield Grant(self._core.holder(grant.session), _owned(name, token), token)
 
     def leave(self, place: SemaphoreQueueEntry) -> None:
         """Remove an entry from its queue."""

@@ -13,12 +13,14 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
+from typing import NamedTuple
 
 import msgspec
 from sortedcontainers import SortedKeyList
 
 from coterie.api import limits
 from coterie.api.base import SessionExpired, SessionNotFound
+from coterie.api.revocations import RevokedGrant
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine import ksuids
 from coterie.machine.parked import QueueEntry, put_in_order
@@ -29,6 +31,13 @@ Owned = tuple[str, str, str]
 
 # Without leading zeros and capitals, an id has only one spelling.
 _ID = re.compile(r"([1-9a-f][0-9a-f]{0,15})-.+", re.DOTALL)
+
+
+class Revocation(NamedTuple):
+    """A grant that a session must release, and its key in `Session.owned` while it holds it."""
+
+    grant: RevokedGrant
+    thing: Owned
 
 
 @dataclass(slots=True, eq=False)
@@ -44,6 +53,8 @@ class Session:
             sees another value than last time, it reads what the session holds: a response may have
             been lost, or something was taken away.
         places: queue entries of the session by arrival; None if there are none.
+        revoked: its revocations by token; None or empty if there are none. Its own token means that the
+            whole session is revoked. It cannot be renewed while there is any.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
             deadline.
         remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
@@ -63,12 +74,22 @@ class Session:
     owned: dict[Owned, int] = field(default_factory=dict)
     holds_revision: int = 0
     places: dict[int, QueueEntry] | None = None
+    revoked: dict[int, Revocation] | None = None
 
     def renew(self, now_ms: int) -> None:
-        """Set the deadline to a whole TTL from now."""
+        """Set the deadline to a whole TTL from now, unless the session has a revocation."""
+        if self.revoked:
+            return
         self.deadline_ms = now_ms + self.ttl_ms
         if self.sweep_ms:
             self.deadline_ms = first_sweep(self.deadline_ms, self.sweep_ms)
+
+    def revoked_grants(self, most: int) -> tuple[RevokedGrant, ...]:
+        """Return the oldest revoked grants; only the session itself if it is revoked."""
+        revoked = self.revoked or {}
+        if self.token in revoked:
+            return (revoked[self.token].grant,)
+        return tuple(one.grant for one in islice(revoked.values(), most))
 
     @property
     def things(self) -> int:
@@ -268,6 +289,7 @@ class Sessions:
             next=following,
             more_holds=len(owned) - first - len(holds),
             more_waits=len(places) - start - len(entries),
+            revoked=session.revoked_grants(room),
         )
 
 

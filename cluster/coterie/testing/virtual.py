@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from coterie.api.base import Command
 from coterie.api.jobs import Touched, TouchJob
+from coterie.api.revocations import Revoked
 from coterie.api.sessions import KeepAlive, SessionRenewed
 from coterie.client.core import Policy
 from coterie.client.lease import Renewal
@@ -473,7 +474,9 @@ class VirtualCluster(Closing):
                 loop = renewer.loop
                 if renewer.state == "lost" or not loop.is_running() or renewer in self._refused:
                     continue
-                renews = not link.is_cut and _renewal(renewer) is not None
+                session = self._node.machine.sessions.get(renewer.name)
+                is_revoked = session is not None and bool(session.revoked)
+                renews = not link.is_cut and not is_revoked and _renewal(renewer) is not None
                 (connected if renews else disconnected).append(renewer)
         return connected, disconnected
 
@@ -487,7 +490,8 @@ class VirtualCluster(Closing):
             sent_ms = self._node.now_ms()
             renewer.lease.renewed(Renewal(outcome.expires_in_ms, sent_ms), renewer.clock())
             return not was_held
-        self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
+        if not isinstance(outcome, Revoked):
+            self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
         return True
 
     def _notify(self, changed: Iterable[LeaseRenewer]) -> None:

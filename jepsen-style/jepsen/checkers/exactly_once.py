@@ -3,7 +3,8 @@
 Applies to every `f`. Operations whose invoke has the same `request_id` are attempts of one request;
 a `request_id` is never used for another `f`, `key` or body.
 
-- all responses of executed requests are equal in every member (except `attempts` and `index`);
+- all responses of executed requests are equal in every member (except `attempts`, `index` and
+  remaining times). Renewals are executed again, so they are not compared;
 - a repeat may get `grant_ended`, and no later attempt gets the grant again;
 - the state machine may refuse an attempt before such a response, but not after it, because
   the repeated request is tried again. Error codes of a node (`no_leader`, `overloaded`,
@@ -15,14 +16,16 @@ Other checkers detect a request that took effect twice: two jobs for one put (K7
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from jepsen.checkers.reading import Call, Violations, attempts, tell
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
-PASSING = frozenset({"index", "attempts"})
-"""Members of a response that describe the attempt."""
+PASSING = frozenset({"index", "attempts", "ttr_ms", "expires_in_ms", "ends_within_ms"})
+"""Members of a response that describe the attempt, or a remaining time."""
+
+RENEWALS = frozenset({"session.keepalive", "job.touch", "task.work"})
 
 
 class ExactlyOnce:
@@ -34,7 +37,7 @@ class ExactlyOnce:
         complaints = Violations(self.name)
         requests: dict[str, list[Call]] = {}
         for call in attempts(lines):
-            if call.value.get("request_id"):
+            if call.value.get("request_id") and call.f not in RENEWALS:
                 requests.setdefault(str(call.value["request_id"]), []).append(call)
         repeated = {id: some for id, some in requests.items() if len(some) > 1}
         compared = 0
@@ -73,4 +76,10 @@ class ExactlyOnce:
 def _answer(call: Call) -> object:
     if call.code:
         return call.code
-    return {name: value for name, value in call.answer.items() if name not in PASSING}
+    return _lasting(call.answer)
+
+
+def _lasting(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {name: _lasting(one) for name, one in value.items() if name not in PASSING}
+    return [_lasting(one) for one in value] if isinstance(value, list) else value

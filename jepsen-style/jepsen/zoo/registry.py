@@ -5,12 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from jepsen.zoo import access, client, engine, levels, machine, members, node, primitives, slips
+from jepsen.zoo import (
+    access,
+    client,
+    engine,
+    grants,
+    levels,
+    machine,
+    members,
+    node,
+    primitives,
+    slips,
+)
 from jepsen.zoo.species import Plant
 
 ZOO: Final[Mapping[str, Plant]] = {
     plant.name: plant
-    for room in (access, engine, members, node, machine, levels, primitives, client, slips)
+    for room in (access, engine, members, node, machine, levels, primitives, grants, client, slips)
     for plant in room.PLANTS
 }
 """Planted bugs by name."""

@@ -86,6 +86,7 @@ class TaskChecker(Checker):
         self._pools: dict[str, PoolPage] = {}
         self._slots: dict[tuple[str, str], int] = {}
         self._passed: dict[tuple[str, str], int] = {}
+        self._ran: dict[tuple[str, str], int] = {}
         self._buffered: dict[tuple[str, str], int] = {}
         # Sessions that may still run a removed task: pool and id → token → session.
         self._stopping: dict[tuple[str, str], dict[int, str]] = {}
@@ -404,12 +405,17 @@ class TaskChecker(Checker):
         ):
             self.complain("slots", f"{event} at {entry.index}, too late to be run")
         last_ms, passed = self._slots.get(key), self._passed.pop(key, 0)
-        if last_ms is not None and slot_ms != last_ms + (1 + passed) * schedule.every_ms:
+        next_ms = slot_ms if last_ms is None else last_ms + (1 + passed) * schedule.every_ms
+        # After the clock was set back, a schedule continues after the last slot that has run.
+        may_skip = last_ms is not None and last_ms < self._ran.get(key, 0) < slot_ms
+        if slot_ms < next_ms or (slot_ms > next_ms and not may_skip):
             self.complain("slots", f"{event} at {entry.index} after {last_ms} and {passed} missed")
+        if event.what != "missed":
+            self._ran[key] = slot_ms
         self._slots[key] = slot_ms
 
     def _unslot(self, pool: str, id: str) -> None:
-        for known in (self._slots, self._passed, self._buffered):
+        for known in (self._slots, self._passed, self._ran, self._buffered):
             known.pop((pool, id), None)
 
 

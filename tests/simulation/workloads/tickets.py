@@ -14,6 +14,7 @@ from coterie.api.tickets import (
     TicketClaimed,
     TicketIssued,
     TicketReleased,
+    TicketView,
 )
 from coterie.machine.events import Event
 from coterie.machine.machine import Machine
@@ -111,6 +112,10 @@ class TicketChecker(Checker):
                     "one claimant", f"{where}: the ticket is claimed by {self._claimed.get(key)}"
                 )
             self._claimed[key] = whose
+        elif "force" in dict(event.more):
+            # A revoked claim stays until it is released or lost.
+            if self._claimed.get(key) != whose:
+                self.complain("tickets", f"{where}, but there was no such claim")
         elif event.what != "changed":
             if self._issued.get(key) == whose:
                 del self._issued[key]
@@ -150,7 +155,8 @@ class TicketChecker(Checker):
             if info is None:
                 continue
             for ticket in info.tickets:
-                issued[name, ticket.ticket] = (ticket.issuer, ticket.token)
+                if (name, ticket.ticket) in self._issued or not _is_revoked(machine, ticket):
+                    issued[name, ticket.ticket] = (ticket.issuer, ticket.token)
                 if ticket.claimant is not None:
                     claimed[name, ticket.ticket] = (ticket.claimant, ticket.claim_token)
                 elif any(waiter.ticket in {None, ticket.ticket} for waiter in info.waiters):
@@ -160,6 +166,12 @@ class TicketChecker(Checker):
                 "tickets",
                 f"found {issued} {claimed}; expected {self._issued} {self._claimed}",
             )
+
+
+def _is_revoked(machine: Machine, ticket: TicketView) -> bool:
+    """Return whether a ticket has a revoked claim, with which it outlasts its issue."""
+    claimant = machine.sessions.owner(ticket.claimant or "")
+    return claimant is not None and ticket.claim_token in (claimant.revoked or ())
 
 
 def _waiter_of(command: Command | None) -> Waiter | None:

@@ -29,6 +29,7 @@ from coterie.client.responses import (
     LockState,
     OpenedSession,
     RenewedSession,
+    RevokeStatus,
     TokenCheck,
 )
 from coterie.client.rooms import Place, PlaceStatus, Room
@@ -125,6 +126,7 @@ class SyncClient(ClientMixin):
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: nothing was renewed, because the session must release `grants` first.
 
         Examples:
             >>> renewed = client.keepalive(session.id)
@@ -143,6 +145,23 @@ class SyncClient(ClientMixin):
             >>> client.close_session(opened.session)
         """
         self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
+
+    def revoke_session(
+        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
+    ) -> RevokeStatus:
+        """Make the client of a session stop and close it; it cannot be renewed any more.
+
+        Args:
+            reason, force, wait_ms: as for `revoke`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.revoke_session(opened.session, force=True)
+            RevokeStatus(ended=True, ends_within_ms=0)
+        """
+        return self._portal.run(
+            self._inner.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
+        )
 
     def acquire(
         self,
@@ -189,6 +208,36 @@ class SyncClient(ClientMixin):
             >>> client.release(opened.session, "orders", grant.token)
         """
         self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
+
+    def revoke(
+        self,
+        name: str,
+        token: int | None = None,
+        *,
+        reason: str | None = None,
+        force: bool = False,
+        wait_ms: int = 0,
+    ) -> RevokeStatus:
+        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
+
+        Args:
+            token: only this grant; by default, all.
+            reason: shown to the holder.
+            force: take the lock at once. The holder may still be working, so there can be two.
+            wait_ms: how long to wait for the end of the grants.
+
+        Raises:
+            StaleToken: the lock is held, but not with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.revoke("orders", reason="deploy 812")
+            RevokeStatus(ended=False, ends_within_ms=...)
+        """
+        return self._portal.run(
+            self._inner.revoke(name, token, reason=reason, force=force, wait_ms=wait_ms)
+        )
 
     def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
         """Return whether a fencing token belongs to a current grant of the lock.
@@ -835,6 +884,11 @@ class SyncHeld(Handle):
         """
         self._inner.demand()
 
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
+        return self._inner.is_exclusive
+
 
 class SyncAcquirable(AcquirableMixin, SyncHeld):
     """Something to acquire and release, or to use with `with`."""
@@ -884,6 +938,8 @@ class SyncHeldBySession(SyncAcquirable):
 
     def check(self) -> bool:
         """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        A revoked grant is held until it is released; the result is False once the client knows of it.
 
         Examples:
             >>> with session.lock("orders") as lock:
@@ -992,7 +1048,8 @@ class SyncBarrier(SyncHeldBySession):
 class SyncClaim(SyncHeldBySession):
     """A ticket issued by another session.
 
-    The claim is lost when the issuer revokes the ticket, or ends.
+    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `with` does:
+    until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
         >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
@@ -1056,7 +1113,7 @@ class SyncOffer(SyncHeld):
         return self._inner.ticket
 
     def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it loses it immediately.
+        """Revoke the ticket. A session that has claimed it must stop and release it.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
@@ -2009,6 +2066,11 @@ class SyncTask(SyncAttempt):
     def slot_ms(self) -> int | None:
         """Scheduled time in ms since 1970, or None if the task has no schedule."""
         return self._inner.slot_ms
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether its session lasts: a removed or revoked task is not assigned before it has stopped."""
+        return self._inner.is_exclusive
 
     def done(self) -> None:
         """Finish the task.

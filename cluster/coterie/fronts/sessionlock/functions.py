@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 from coterie.api import limits
 from coterie.api.base import Command, Outcome, QueueFull, Refusal, SessionExpired, SessionNotFound
+from coterie.api.revocations import Revoked
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
 from coterie.api.tasks import (
     AssignedTask,
@@ -154,7 +155,7 @@ class SessionLock:
             outcome = await self._client.execute(command)
         if isinstance(outcome, ignore):
             return outcome
-        if isinstance(outcome, (SessionExpired, SessionNotFound)):
+        if isinstance(outcome, (SessionExpired, SessionNotFound, Revoked)):
             raise session_not_found()
         if isinstance(outcome, QueueFull):
             text = f"too many {outcome.what}; the limit is {outcome.limit}"

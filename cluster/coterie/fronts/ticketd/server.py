@@ -9,6 +9,7 @@ from typing import Final
 
 from coterie.api import limits
 from coterie.api.base import NotHolder, Outcome, QueueFull, SessionExpired, SessionNotFound
+from coterie.api.revocations import Revoked
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
 from coterie.api.tickets import (
     ClaimTicket,
@@ -347,7 +348,7 @@ def _valid_id(session: str) -> str:
 
 def _check(session: str, outcome: Outcome) -> None:
     """Raise the errors that every command may have."""
-    if isinstance(outcome, (SessionNotFound, SessionExpired)):
+    if isinstance(outcome, (SessionNotFound, SessionExpired, Revoked)):
         raise _no_session(session)
     if isinstance(outcome, QueueFull):
         text = f"too many {outcome.what}: at most {outcome.limit}"

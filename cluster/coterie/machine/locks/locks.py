@@ -25,6 +25,7 @@ from coterie.api import limits
 from coterie.api.base import Outcome, QueueFull, Refusal
 from coterie.api.locks import (
     AcquireLock,
+    GrantEnd,
     LockGranted,
     LockHeld,
     LockHolder,
@@ -59,6 +60,7 @@ from coterie.machine.parked import Parked, QueueEntry
 from coterie.machine.primitive import (
     Blocker,
     Check,
+    Grant,
     Primitive,
     Record,
     Table,
@@ -193,10 +195,19 @@ class Locks(Primitive):
     # The interface of primitives.
 
     def free(self, session: Session, thing: Owned, token: int) -> None:
-        """Release the grant of a session that has ended."""
+        """Release the grant of a session that has ended, or one that is taken by force."""
         name = thing[1]
-        self._table.take(name, token, session, "expired" if session.has_expired else "closed")
+        why: GrantEnd = "expired" if session.has_expired else "closed"
+        self._table.take(
+            name, token, session, "revoked" if self._core.sessions.get(session.id) else why
+        )
         self._core.events.append(Event("lost", KIND, name, session.id, token))
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the grants of a lock."""
+        lock = self._by_name.get(name)
+        for token, grant in () if lock is None else lock.holders.items():
+            yield Grant(self._core.holder(grant.session), (KIND, name, ""), token)
 
     def leave(self, place: LockEntry) -> None:
         """Remove an entry from its queue, or from all its queues."""

@@ -65,7 +65,7 @@ from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
 from coterie.machine.names import with_prefix
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check, Primitive, thing_in
+from coterie.machine.primitive import Blocker, Check, Grant, Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tasks.pools import KIND, Pool, PoolWorker, Run, Task, WorkerQueueEntry
 from coterie.machine.tasks.records import tables
@@ -197,6 +197,8 @@ class Tasks(Primitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.gone(command.session)
+        if session.revoked:
+            return core.refusal_to_renew(session)
         pool = self.pools.get(command.pool)
         stops = self.runs.stopping.of(command.pool, session.id)
         if pool is None:
@@ -362,6 +364,14 @@ class Tasks(Primitive):
         else:
             self._leave(pool, pool.workers[session.id])
 
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the runs that are held, in order of grant."""
+        pool = self.pools.get(name)
+        workers = () if pool is None else pool.workers.values()
+        held = {run.token: (worker, run) for worker in workers for run in worker.held.values()}
+        for token, (worker, run) in sorted(held.items()):
+            yield Grant(self._core.holder(worker.session), run.thing, token, run.task.id)
+
     def leave(self, place: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
         self.pools[place.name].exit(place)
@@ -402,7 +412,9 @@ class Tasks(Primitive):
 
     def refusal(self, name: str, session: str) -> Outcome | None:
         """Return why the session cannot get any task now, or None."""
-        pool = self.pools.get(name)
+        pool, owner = self.pools.get(name), self._core.sessions.get(session)
+        if owner is not None and owner.revoked:
+            return self._core.refusal_to_renew(owner)
         if pool is None:
             return PoolNotFound(name)
         worker = pool.workers.get(session)

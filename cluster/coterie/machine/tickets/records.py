@@ -133,7 +133,6 @@ class _Rows:
                 not resource.is_lock or name == record.ticket,
                 "the ticket of a lock has another name",
             )
-            must(not record.is_orphan or resource.is_swept, "an orphaned ticket has no sweep")
             if record.is_orphan:
                 restoring.token(record.token)
             else:
@@ -171,6 +170,8 @@ class _Rows:
                 resource, ticket, Claim(record.session, record.token, record.since_ms)
             )
         for _, resource in self.resources:
+            are_claimed = all(ticket.claim for ticket in resource.orphans.values())
+            must(resource.is_swept or are_claimed, "an orphaned ticket has no sweep")
             resource.free = [
                 ticket
                 for ticket in resource.tickets.values()

@@ -43,11 +43,12 @@ class Ticket:
 
     Attributes:
         order: token of the first issue; tickets of a resource are sorted by it.
-        issuer: session that issued it; it has ended if `is_orphan`.
+        issuer: session that issued it; it may have ended if `is_orphan`.
         token: of the current issue; a new one if another session takes it over.
         since_ms: time of the current issue.
         claim: None while the ticket is free.
-        is_orphan: its issuer was closed; it cannot be claimed, and is deleted by the next sweep.
+        is_orphan: it has no issuer any more, and cannot be claimed. It is deleted by the next sweep, or
+            when its revoked claim ends.
         formers: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
     """
@@ -94,7 +95,7 @@ class Resource:
             DISARMED if none is scheduled.
         sweep: unique order of that timer; 0 before the first.
         tickets: by name, in order of first issue.
-        orphans: tickets whose issuer was closed, by name.
+        orphans: tickets without an issuer, by name.
         free: tickets that can be claimed, in order of first issue.
         claimed: tickets by token of the claim, oldest first.
         by_session: the tickets that each session has claimed, oldest first.
@@ -140,6 +141,12 @@ class Resource:
         remove(self.free, ticket)
         if self.freed:
             remove(self.freed, ticket)
+
+    def orphan(self, ticket: Ticket) -> None:
+        """Make a ticket an orphan."""
+        self.withdraw(ticket)
+        ticket.is_orphan = True
+        self.orphans[ticket.name] = ticket
 
     def own(self, session: str) -> Ticket | None:
         """Return the ticket that a session has held longest, except orphaned ones."""

@@ -9,7 +9,7 @@ from coterie.api.base import Outcome
 from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRevoked
 from coterie.machine.core import Core
 from coterie.machine.events import Event
-from coterie.machine.primitive import Primitive, thing_in
+from coterie.machine.primitive import Grant, Primitive, thing_in
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tickets.resources import (
     CLAIMED,
@@ -30,9 +30,7 @@ class TicketStore(Primitive):
         self.resources = Resources()
 
     def _session(self, session: str) -> Session:
-        found = self._core.sessions.owner(session)
-        assert found is not None, f"session {session} has ended, but not its tickets"
-        return found
+        return self._core.holder(session)
 
     def _ticket_of(self, name: str, ticket: str) -> Ticket | ResourceNotFound | TicketNotFound:
         resource = self.resources.get(name)
@@ -78,7 +76,7 @@ class TicketStore(Primitive):
         self._emit(what, resource, ticket, session.id, ticket.token)
 
     def _revoke(self, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
-        """Revoke a ticket; its issuer and its claimant lose it."""
+        """Revoke a ticket and its claim."""
         if not ticket.is_orphan:
             issuer = self._session(ticket.issuer)
             issuer.lost(owned(resource, ISSUED, ticket))
@@ -87,10 +85,20 @@ class TicketStore(Primitive):
         return TicketRevoked(resource.name, ticket.name, claimant)
 
     def _drop(self, resource: Resource, ticket: Ticket, *, by: str) -> str | None:
-        """Delete a ticket that its issuer has already lost; return the session of its claimant."""
-        claim = ticket.claim
+        """Delete a ticket that its issuer has already lost; return the session of its claimant.
+
+        If the claimant may still use it, the ticket stays as an orphan until the claim ends.
+        """
+        core, claim = self._core, ticket.claim
         if claim is not None:
-            claimant = self._core.sessions.owner(claim.session)
+            claimant = core.sessions.get(claim.session)
+            # Clients of ticketd lose their claims at once, and do not release them.
+            if core.level >= 2 and claimant is not None and not claimant.sweep_ms:
+                resource.orphan(ticket)
+                self.resources.change(ticket, ticket.data, ticket.is_text, ())
+                core.revoke(self._grant_of(resource, ticket), "the ticket has ended")
+                return claim.session
+            claimant = core.sessions.owner(claim.session)
             if claimant is not None:
                 claimant.lost(owned(resource, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)
@@ -100,13 +108,24 @@ class TicketStore(Primitive):
         return None if claim is None else claim.session
 
     def _freed(self, resource: Resource, ticket: Ticket) -> None:
-        """Mark a ticket as free, if it can be claimed, and schedule `settle` if claims wait."""
+        """Mark a ticket as free, if it can be claimed, and schedule `settle` if claims wait.
+
+        An orphan is deleted, unless a sweep will do that.
+        """
         if not resource.can_be_free(ticket):
+            if ticket.is_orphan and not resource.is_swept:
+                self._drop(resource, ticket, by=ticket.issuer)
             return
         insort(resource.free, ticket, key=by_order)
         if resource.queue:
             insort(resource.freed, ticket, key=by_order)
             self._core.unsettle(KIND, resource.name)
+
+    def _grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
+        """Return the claim of a ticket that has one."""
+        assert ticket.claim is not None
+        claimant = self._session(ticket.claim.session)
+        return Grant(claimant, owned(resource, CLAIMED, ticket), ticket.claim.token, ticket.name)
 
     def _emit(
         self,

@@ -110,9 +110,7 @@ class TicketdStore(TicketStore):
         """Keep the ticket of such a session until the next sweep; return False for other sessions."""
         if not issuer.remains_until_ms:
             return False
-        resource.withdraw(ticket)
-        ticket.is_orphan = True
-        resource.orphans[ticket.name] = ticket
+        resource.orphan(ticket)
         self._sweep_at(resource, issuer.remains_until_ms)
         return True
 

@@ -8,7 +8,8 @@ A claim gets the requested ticket, or the free one that was issued first. Waitin
 in order of arrival: a ticket that becomes free goes to the first claim that it can serve. So there
 is never a free ticket while a claim for it waits.
 
-When the session of an issuer ends, or a ticket is revoked, its claimant loses it in the same step.
+When the session of an issuer ends, or a ticket is revoked, its claim is revoked. The ticket stays as an
+orphan until that claim ends, so it has no second claimant even if it is issued again.
 
 Clients of ticketd expect other rules: see `ticketd.py`.
 Sources: ticketd (turbosquid); Gray & Cheriton (leases); Chubby (sequencers).
@@ -38,7 +39,7 @@ from coterie.api.tickets import (
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Blocker, Check
+from coterie.machine.primitive import Blocker, Check, Grant
 from coterie.machine.sessions import Owned, Session
 from coterie.machine.tickets.records import tables
 from coterie.machine.tickets.resources import (
@@ -125,7 +126,7 @@ class Tickets(TicketdStore):
         )
 
     def revoke(self, command: RevokeTicket, _: RequestId) -> Outcome:
-        """Revoke a ticket; its claimant loses it, too."""
+        """Revoke a ticket and its claim."""
         if (refusal := self._refuse_revoke(command)) is not None:
             return refusal
         resource = self.resources[command.name]
@@ -203,6 +204,12 @@ class Tickets(TicketdStore):
         self.resources.unclaim(resource, held)
         self._freed(resource, held)
         self._emit("lost", resource, held, session.id, token)
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the claims of a resource."""
+        resource = self.resources.get(name)
+        if resource is not None:
+            yield from (self._grant_of(resource, ticket) for ticket in resource.claimed.values())
 
     def leave(self, place: ClaimQueueEntry) -> None:
         """Remove a claim from the queue. It did not block others."""
@@ -323,7 +330,7 @@ class Tickets(TicketdStore):
         if resource is not None and resource.is_lock:
             return WrongKind(name, True)
         ticket = None if resource is None else resource.tickets.get(command.ticket)
-        is_issuer = ticket is not None and ticket.issuer == session.id
+        is_issuer = ticket is not None and ticket.issuer == session.id and not ticket.is_orphan
         if not is_issuer and (refusal := core.no_room(session)) is not None:
             return refusal
         spare = core.headroom - 1
@@ -391,10 +398,10 @@ class Tickets(TicketdStore):
             return core.no_room(session)
         if resource.is_lock:
             return WrongKind(name, True)
-        if wanted is None:
-            held = None if command.another else resource.own(session.id)
+        if command.another and (wanted is None or core.level >= 2):
+            held = None
         else:
-            held = resource.tickets.get(wanted)
+            held = resource.own(session.id) if wanted is None else resource.tickets.get(wanted)
         if held is not None and held.claim is not None and held.claim.session == session.id:
             return _claimed(name, held, held.claim)
         if (
@@ -414,7 +421,7 @@ class Tickets(TicketdStore):
         """Return the previous issuers to which a ticket can return after this session."""
         sessions, offers = self._core.sessions, ticket.formers
         issuer = sessions.get(ticket.issuer)
-        if issuer is not None and takes_back(issuer):
+        if issuer is not None and not ticket.is_orphan and takes_back(issuer):
             offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
         there = [each for each in offers if each.session != session and sessions.get(each.session)]
         return tuple(there[-limits.TICKET_FORMER_OFFERS_MAX :])

@@ -1,0 +1,131 @@
+"""Revocations: taking a grant or a session away from its holder, without two holders.
+
+A revoked grant stays with its holder, whose session cannot be renewed until it has released the grant. So
+the grant ends when the holder has stopped, or when its lease is over.
+
+Each primitive declares its own command. Commands have the numbers 180 to 189, outcomes 181 to 189.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar, NamedTuple
+
+from msgspec import Meta
+
+from coterie.api.base import WORK_UNKNOWN, Command, Outcome, Refusal, Verb
+from coterie.api.fields import Ms, Name, Token, WaitMs
+
+Reason = Annotated[Name, Meta(description='why, such as "deploy 812"; the holder sees it')]
+Force = Annotated[
+    bool,
+    Meta(
+        description="do not wait for the holder. It may still be working, so there can be two "
+        "holders until its next renewal, or for one TTL"
+    ),
+]
+OneGrant = Annotated[Token, Meta(description="only the grant with this token; default: all")]
+
+
+class Revoke(Command, frozen=True):
+    """Base of the commands that revoke the grants of an object.
+
+    Attributes:
+        kind: of the object.
+    """
+
+    since: ClassVar[int] = 2
+    verb: ClassVar[Verb] = "admin"
+    kind: ClassVar[str]
+
+    name: Name
+    token: OneGrant | None = None
+    reason: Reason | None = None
+    force: Force = False
+    wait_ms: WaitMs = 0
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN
+
+    @property
+    def part(self) -> str | None:
+        """The only ticket or task whose grant is revoked; None for all."""
+        return None
+
+
+class RevokedGrant(NamedTuple):
+    """A grant that its holder must release. `part` is its ticket or task; else it is empty.
+
+    `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
+    session is revoked, and must be closed.
+    """
+
+    kind: str
+    name: str
+    token: Token
+    reason: str | None
+    part: str
+    force: bool
+
+
+class Holder(NamedTuple):
+    """A session, and the token of its grant."""
+
+    session: str
+    token: Token
+
+
+class RevokeStatus(Outcome, frozen=True, tag=181):
+    """The grants of `holders` are revoked; it is empty if nothing was held.
+
+    `ended`: all of them have ended. If not, they end within `ends_within_ms` while there is a leader.
+    """
+
+    since: ClassVar[int] = 2
+    countdowns: ClassVar[tuple[str, ...]] = ("ends_within_ms",)
+
+    ended: bool
+    ends_within_ms: Ms
+    holders: tuple[Holder, ...]
+
+
+class Revoked(Refusal, frozen=True, tag=182):
+    """The session was not renewed, because it has not released a revoked grant.
+
+    Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is
+    refused, but it counts.
+    """
+
+    since: ClassVar[int] = 2
+    code: ClassVar[str] = "revoked"
+    retryable: ClassVar[bool] = True
+
+    session: str
+    grants: tuple[RevokedGrant, ...]
+
+    def reason(self) -> dict[str, object]:
+        return {"session": self.session, "grants": [grant._asdict() for grant in self.grants]}
+
+    def detail(self) -> str:
+        kind, name, token, reason, *_ = self.grants[0]
+        why = "" if reason is None else f" ({reason})"
+        if kind == "session":
+            return f'session "{name}" was revoked{why}; stop its work, and close it'
+        return (
+            f'{kind} "{name}" with token {token} was revoked{why}; stop its work and release it, then '
+            f"session {self.session} can be renewed again"
+        )
+
+
+class TooManyGrants(Refusal, frozen=True, tag=183):
+    """The object has too many grants for one revocation."""
+
+    since: ClassVar[int] = 2
+    code: ClassVar[str] = "too_many_grants"
+
+    kind: str
+    name: str
+    limit: int
+
+    def detail(self) -> str:
+        return f'{self.kind} "{self.name}" has more than {self.limit} grants; revoke them by token'

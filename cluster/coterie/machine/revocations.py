@@ -1,0 +1,267 @@
+"""Revocations of grants and sessions, and the requests that wait for their end.
+
+A revocation lasts until the session sends a release with the token, or ends. That also holds for a grant
+that was taken by force: only the release shows that the holder knows, because any response can be lost.
+Source: Gray & Cheriton (a lease is recalled, or runs out).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import ClassVar, TypeAlias, get_args
+
+from coterie.api import limits
+from coterie.api.barriers import LeaveBarrier, RevokeMember
+from coterie.api.base import Command, Outcome, QueueFull, StaleToken
+from coterie.api.locks import ReleaseLock, ReleaseLocks, RevokeLock
+from coterie.api.revocations import (
+    Holder,
+    Revoke,
+    RevokedGrant,
+    RevokeStatus,
+    TooManyGrants,
+)
+from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
+from coterie.api.sessions import RevokeSession
+from coterie.api.tasks import FinishTasks, LeavePool, ReleaseTasks, RevokeTasks
+from coterie.api.tickets import ReleaseTicket, RevokeClaim
+from coterie.machine.core import REVOCATION, Core
+from coterie.machine.entry import RequestId
+from coterie.machine.parked import Parked, QueueEntry
+from coterie.machine.primitive import Grant, Handler, Primitive, Record, Table, Weighed, row_of
+from coterie.machine.restoring import Restoring, must
+from coterie.machine.sessions import Revocation, Session
+
+Release: TypeAlias = (
+    ReleaseLock
+    | ReleaseLocks
+    | ReleaseSemaphore
+    | ReleaseTicket
+    | LeaveBarrier
+    | ReleaseTasks
+    | FinishTasks
+    | LeavePool
+)
+
+
+@dataclass(slots=True, eq=False)
+class RevokeWait(QueueEntry):
+    """A request that waits until the grants of `holders` have ended."""
+
+    kind: ClassVar[str] = REVOCATION
+
+    holders: tuple[Holder, ...]
+
+    @property
+    def keeps_position(self) -> bool:
+        return False
+
+
+class _RevocationRecord(Record):
+    """`owned` is the last member of `Revocation.thing`."""
+
+    since: ClassVar[int] = 2
+
+    session: str
+    grant: RevokedGrant
+    owned: str
+
+
+class _WaitRecord(Record):
+    since: ClassVar[int] = 2
+
+    name: str
+    arrival: int
+    since_ms: int
+    holders: tuple[Holder, ...]
+
+
+_row_of_wait = row_of(_WaitRecord)
+
+
+class Revocations(Primitive):
+    """Revokes the grants of other primitives. The revocations are stored in their sessions."""
+
+    kind = REVOCATION
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        # By the session of each holder, and by arrival.
+        self._waits: dict[str, dict[int, RevokeWait]] = {}
+        self.handlers = {
+            RevokeSession: self.revoke_session,
+            **dict.fromkeys(
+                (RevokeLock, RevokeUnits, RevokeClaim, RevokeMember, RevokeTasks), self.revoke
+            ),
+        }
+        self.tables = (
+            Table("revocations", _RevocationRecord, self._dump, self._load),
+            Table("revocation waits", _WaitRecord, self._dump_waits, self._load_waits),
+        )
+
+    def __len__(self) -> int:
+        return 0
+
+    def follow_releases(self, handlers: dict[type[Command], Handler]) -> None:
+        """Replace the handlers of releases by ones that also end the revocations of their tokens."""
+        for release in get_args(Release):
+            handlers[release] = partial(self._release, handlers[release])
+
+    # Commands.
+
+    def revoke(self, command: Revoke, _: RequestId) -> Outcome | Parked:
+        """Revoke the grants of an object, or those with a token or a part."""
+        core, kind, name, token = self._core, command.kind, command.name, command.token
+        primitive = core.primitives[kind]
+        matching = (
+            grant
+            for grant in primitive.revocable(name)
+            if token in {None, grant.token} and command.part in {None, grant.part}
+        )
+        most = core.at_level(limits.REVOKED_GRANTS_MAX)
+        grants = list(islice(matching, most + 1))
+        if len(grants) > most:
+            return TooManyGrants(kind, name, most)
+        if not grants and token is not None and (held := [*primitive.revocable(name)]):
+            return StaleToken(name, token, held[-1].token, kind)
+        if grants and command.wait_ms and not command.force and core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        for grant in grants:
+            core.revoke(grant, command.reason, force=command.force)
+        return self._wait(name, grants, command.wait_ms)
+
+    def revoke_session(self, command: RevokeSession, _: RequestId) -> Outcome | Parked:
+        """Revoke a whole session; with `force`, close it."""
+        core, session = self._core, self._core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        if command.wait_ms and core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        grant = Grant(session, ("session", session.id, ""), session.token)
+        core.revoke(grant, command.reason)
+        if command.force:
+            core.end(session, "closed")
+        return self._wait(session.id, [grant], command.wait_ms)
+
+    def _wait(self, name: str, grants: list[Grant], wait_ms: int) -> Outcome | Parked:
+        core = self._core
+        holders = tuple(Holder(grant.session.id, grant.token) for grant in grants)
+        status = self._status(holders)
+        if status.ended or not wait_ms:
+            return status
+        wait = RevokeWait(name, None, core.next_arrival(), core.now_ms, holders)
+        self._add(wait)
+        return core.park(wait, wait_ms)
+
+    def _release(self, handler: Handler, command: Release, request: RequestId) -> Outcome | Parked:
+        outcome = handler(command, request)
+        core = self._core
+        session = core.sessions.get(command.session or "")
+        if session is not None and (revoked := session.revoked):
+            for token in _tokens_in(command, revoked):
+                if token in revoked and not self._is_in_use(session, revoked[token]):
+                    del revoked[token]
+            core.unsettle(REVOCATION, session.id)
+        return outcome
+
+    def _is_in_use(self, session: Session, revocation: Revocation) -> bool:
+        grant, thing = revocation
+        if grant.kind == "session":
+            return True
+        return self._core.primitives[grant.kind].is_in_use(session, thing, grant.token)
+
+    # The interface of primitives.
+
+    def settle(self, name: str) -> None:
+        """Resolve the waits that were only waiting for the session with this id."""
+        for _, wait in sorted(self._waits.get(name, {}).items()):
+            if not any(self._remaining(wait.holders)):
+                self.leave(wait)
+                self._core.grant(wait, self._status(wait.holders))
+
+    def leave(self, place: RevokeWait) -> None:
+        """Remove a wait."""
+        for session in dict.fromkeys(holder.session for holder in place.holders):
+            del self._waits[session][place.arrival]
+            if not self._waits[session]:
+                del self._waits[session]
+
+    def position(self, place: RevokeWait) -> int:
+        """Return 0: these waits have no order."""
+        return 0
+
+    def too_late(self, place: RevokeWait) -> Outcome:
+        """Return how much longer the grants can last."""
+        return self._status(place.holders)
+
+    def places(self) -> Iterator[QueueEntry]:
+        """Iterate over the waits in order of arrival."""
+        waits = {arrival: wait for some in self._waits.values() for arrival, wait in some.items()}
+        return (waits[arrival] for arrival in sorted(waits))
+
+    # Implementation.
+
+    def _add(self, wait: RevokeWait) -> None:
+        for holder in wait.holders:
+            self._waits.setdefault(holder.session, {})[wait.arrival] = wait
+
+    def _remaining(self, holders: Iterable[Holder]) -> Iterator[Session]:
+        """Yield the sessions whose revoked grants have not ended."""
+        for id, token in holders:
+            session = self._core.sessions.owner(id)
+            revocation = None if session is None else (session.revoked or {}).get(token)
+            if session is not None and revocation is not None and not revocation.grant.force:
+                yield session
+
+    def _status(self, holders: tuple[Holder, ...]) -> RevokeStatus:
+        now_ms = self._core.now_ms
+        left_ms = [max(0, session.deadline_ms - now_ms) for session in self._remaining(holders)]
+        return RevokeStatus(not left_ms, max(left_ms, default=0), holders)
+
+    # Snapshots.
+
+    def _dump(self) -> Weighed:
+        for session in self._core.sessions:
+            for grant, thing in (session.revoked or {}).values():
+                yield 8, [session.id, list(grant), thing[2]]
+
+    def _load(self, records: Iterable[_RevocationRecord], restoring: Restoring) -> None:
+        for record in records:
+            session, grant = restoring.session(record.session), record.grant
+            restoring.token(grant.token)
+            is_known = grant.kind == "session" or grant.kind in self._core.primitives
+            must(is_known, "a revoked grant has an unknown kind")
+            if session.revoked is None:
+                session.revoked = {}
+            must(grant.token not in session.revoked, "a grant is revoked twice")
+            thing = grant.kind, grant.name, record.owned
+            session.revoked[grant.token] = Revocation(grant, thing)
+
+    def _dump_waits(self) -> Weighed:
+        for wait in self.places():
+            *row, holders = _row_of_wait(wait)
+            yield len(holders), [*row, [list(holder) for holder in holders]]
+
+    def _load_waits(self, records: Iterable[_WaitRecord], restoring: Restoring) -> None:
+        for record in records:
+            must(any(self._remaining(record.holders)), "a request waits for a grant that has ended")
+            wait = RevokeWait(record.name, None, record.arrival, record.since_ms, record.holders)
+            self._add(wait)
+            restoring.stand(wait)
+
+
+def _tokens_in(command: Release, revoked: dict[int, Revocation]) -> list[int | None]:
+    """Return the tokens that a command releases. One without tokens releases all of its object."""
+    match command:
+        case ReleaseLocks(locks=pairs) | ReleaseTasks(tasks=pairs) | FinishTasks(tasks=pairs):
+            return [token for _, token in pairs]
+        case LeavePool(pool=name):
+            wanted = RevokeTasks.kind, name
+        case ReleaseTicket(name=name, token=None):
+            wanted = RevokeClaim.kind, name
+        case _:
+            return [command.token]
+    return [token for token, (grant, _) in revoked.items() if (grant.kind, grant.name) == wanted]
