@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
+from coterie.api.levels import LEVEL
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
 from coterie.client.session import Session
@@ -38,10 +39,11 @@ class LossyProxy(Proxy):
         return self.losses < 0
 
 
-@pytest.fixture
-async def proxy() -> AsyncIterator[LossyProxy]:
-    """The network of each test."""
+@pytest.fixture(params=[1, LEVEL])
+async def proxy(request: pytest.FixtureRequest) -> AsyncIterator[LossyProxy]:
+    """The network of each test. At feature level 1, a repeat gets the first response unchanged."""
     node = LocalNode()
+    node.machine.level = request.param
     gateway = Gateway(node, GatewaySettings(linger_ms=20))
     await gateway.start("127.0.0.1", 0)
     async with LossyProxy(node, gateway) as proxy:
@@ -72,8 +74,8 @@ async def reserve_job(client: Client) -> list[Held]:
 async def test_no_lease_is_longer_than_in_the_cluster(
     proxy: LossyProxy, take: Callable[[Client], Awaitable[list[Held]]], losses: int
 ) -> None:
-    """If the response to the first request is lost, the time counts from the first request, because nodes of
-    release 0.2.0 repeat their first response. Each renewal counts from its own request.
+    """If the response to the first request is lost, the time counts from the first request.
+    Each renewal counts from its own request.
     """
     node = proxy.node
     async with Client(proxy.endpoint, clock=node.now_ms) as client:
