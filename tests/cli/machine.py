@@ -28,20 +28,29 @@ STARTS_WITHIN_S = 10.0
 
 
 @contextmanager
-def serving() -> Iterator[str]:
-    """Run the node, and yield its address."""
+def serving(*, skips_waits: bool = False) -> Iterator[str]:
+    """Run the node, and yield its address.
+
+    Args:
+        skips_waits: while a request waits, cluster time jumps to the next deadline.
+    """
     started = threading.Event()
     places: list[str] = []
     loop = asyncio.new_event_loop()
     ending = asyncio.Event()
 
     async def serve() -> None:
-        gateway = Gateway(LocalNode(), GatewaySettings(linger_ms=20), clock=monotonic)
+        node = LocalNode()
+        gateway = Gateway(node, GatewaySettings(linger_ms=20), clock=monotonic)
         await gateway.start("127.0.0.1", 0)
         host, port = gateway.addresses[0]
         places.append(f"{host}:{port}")
         started.set()
         try:
+            while skips_waits and not ending.is_set():
+                if node.parked and (due_ms := node.next_due_ms()) is not None:
+                    node.advance(due_ms - node.now_ms())
+                await asyncio.sleep(0.01)
             await ending.wait()
         finally:
             await gateway.stop(grace_s=0.1)

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from coterie.cli import PRIMITIVES, main
 from coterie.cli.verbs import PrimitiveCommand
-from tests.cli.machine import Shell
+from tests.cli.machine import Shell, serving
 
 
 def group_of(name: str) -> PrimitiveCommand:
@@ -23,11 +23,13 @@ def group_of(name: str) -> PrimitiveCommand:
 
 
 @pytest.mark.parametrize("name", PRIMITIVES)
-def test_the_examples_of_a_primitive_work(name: str, shell: Shell) -> None:
+def test_the_examples_of_a_primitive_work(name: str, tmp_path: Path) -> None:
     """In the order of its verbs, with a new cluster; all return 0."""
-    for line in group_of(name).examples:
-        ran = shell.line(line)
-        assert ran.code == 0, f"{line}\n{ran.out}{ran.err}"
+    with serving(skips_waits=True) as endpoint:
+        shell = Shell(endpoint, tmp_path)
+        for line in group_of(name).examples:
+            ran = shell.line(line)
+            assert ran.code == 0, f"{line}\n{ran.out}{ran.err}"
 
 
 @pytest.mark.parametrize("name", ["explain", "batch"])

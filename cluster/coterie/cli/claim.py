@@ -23,7 +23,7 @@ Examples:
   coterie claim phones --ticket pixel-7 --wait 10m -- make test
 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
-COTERIE_SESSION and COTERIE_TOKEN. The ticket is also lost when its issuer revokes it or ends.
+COTERIE_SESSION and COTERIE_TOKEN. The claim is revoked when the issuer revokes the ticket or ends.
 
 Deadlines, background processes and exit codes are those of a lock: coterie lock --help
 

@@ -16,6 +16,8 @@ def render(response: dict[str, Any]) -> str:
         f"{rows(deadlock['circle'], _COLUMNS, 'table')}\n{deadlock['advice']}"
         for deadlock in response["deadlocks"]
     ] or ["no deadlocks found"]
+    if response["deadlocks"]:
+        parts.append("To end one of these sessions, run: coterie sessions revoke SESSION")
     if not response["complete"]:
         parts.append('Not all sessions were checked; "coterie explain" checks a certain one.')
     return "\n\n".join(parts)

@@ -72,7 +72,8 @@ VERB = Verb(
     render=render,
     view=lambda response: response["wants"],
     id_field="want",
-    details="-o json prints all details.",
+    details='-o json prints all details. To make a holder stop, use "coterie locks revoke" or '
+    '"coterie sessions revoke".',
     examples=(
         "coterie explain $COTERIE_SESSION",
         "coterie explain $COTERIE_SESSION --want /locks/orders",

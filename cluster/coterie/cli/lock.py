@@ -44,6 +44,9 @@ get SIGTERM and then SIGKILL before the TTL is over: with the default of 10 s, 8
 last successful renewal was sent. If the cluster reports a loss, they get SIGKILL at once. The same
 deadlines apply if coterie itself is killed or stopped.
 
+After "coterie locks revoke NAME", they get SIGTERM at once, and SIGKILL at its usual deadline, or at once
+with --force. The lock is released when they have ended.
+
 When COMMAND has ended, coterie waits for processes that it left running ("serve &" in a script), and
 stops them at these deadlines. A daemon with its own process session ("setsid serve") is not stopped, and
 continues without the lock.
@@ -52,11 +55,11 @@ continues without the lock.
 Exit codes: that of the command, 128 + N if signal N ended it, or
    69  the cluster is unreachable; the command did not start
    75  the lock was not acquired in time; the command did not start
-   76  the lock was lost; the command was stopped
+   76  the lock was lost or revoked; the command was stopped
   126  the command is not executable
   127  command not found
 
-To acquire, release and list locks by hand: coterie locks --help
+To acquire, release, revoke and list locks by hand: coterie locks --help
 """
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from coterie.api.barriers import OPERATIONS
 from coterie.cli.derived import derived
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
@@ -37,9 +38,15 @@ GROUP = PrimitiveCommand(
         Verb(
             name="leave",
             call="POST /v1/barriers/{name}/leave",
+            details=only_your_own("barriers revoke"),
             summary="Leave, and wait at most --wait until all have left.",
             columns=("remaining",),
             examples=("coterie barriers leave import --token $TOKEN --wait 30s",),
+        ),
+        revoke_verb(
+            "barrier",
+            call="POST /v1/barriers/{name}/revoke",
+            examples=('coterie barriers revoke import --token $TOKEN --reason "it hangs"',),
         ),
     ),
 )

@@ -9,6 +9,7 @@ import click
 from coterie.api.locks import OPERATIONS
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import (
     LOCK_TOKEN,
     OPEN_SESSION,
@@ -43,7 +44,7 @@ def released(body: dict[str, Any]) -> dict[str, Any]:
 
 GROUP = PrimitiveCommand(
     name="locks",
-    summary="Acquire, release and show locks.",
+    summary="Acquire, release, revoke and show locks.",
     details='To run a command under a lock, use "coterie lock NAME -- COMMAND". It renews the session, '
     "and stops the command before the lock is lost. Without --, "
     '"coterie lock acquire …" is the same as "coterie locks acquire …".',
@@ -105,6 +106,7 @@ GROUP = PrimitiveCommand(
             name="release",
             summary="Release a lock, if the token is still valid.",
             call="POST /v1/locks/{name}/release",
+            details=only_your_own("locks revoke"),
             parameters=(LOCK_TOKEN,),
             columns=("released",),
             examples=("coterie locks release orders --token $TOKEN",),
@@ -170,6 +172,7 @@ GROUP = PrimitiveCommand(
             name="release-all",
             summary="Release several locks, all or none.",
             call="POST /v1/locks/release",
+            details=only_your_own("locks revoke"),
             parameters=(
                 CliParameter(name="names", is_required=True, is_many=True, metavar="NAME=TOKEN..."),
                 SESSION,
@@ -177,6 +180,14 @@ GROUP = PrimitiveCommand(
             make_body=released,
             columns=("names", "released"),
             examples=("coterie locks release-all account/1=$1 account/2=$2",),
+        ),
+        revoke_verb(
+            "lock",
+            call="POST /v1/locks/{name}/revoke",
+            examples=(
+                'coterie locks revoke catalogue --reason "deploy 812"',
+                "coterie locks revoke orders --force  # only if you know that the holder is dead",
+            ),
         ),
     ),
 )

@@ -7,6 +7,7 @@ from dataclasses import replace
 from coterie.api.tickets import OPERATIONS
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
 
 RESOURCES = NameSource("/v1/resources", "resources")
@@ -72,14 +73,22 @@ GROUP = PrimitiveCommand(
             name="release",
             summary="Release a claimed ticket.",
             call="POST /v1/resources/{name}/release",
+            details=only_your_own("resources revoke-claim"),
             parameters=(_TICKET,),
             columns=("released",),
             examples=("coterie resources release gpus gpu-1 --token $TOKEN",),
+        ),
+        revoke_verb(
+            "resource",
+            name="revoke-claim",
+            call="POST /v1/resources/{name}/revoke",
+            examples=('coterie resources revoke-claim gpus --ticket gpu-1 --reason "new driver"',),
         ),
         Verb(
             name="revoke",
             call="DELETE /v1/resources/{name}/tickets/{ticket}",
             parameters=(replace(SESSION, place="query"),),
+            details='To end only the claim, use "coterie resources revoke-claim".',
             columns=("revoked", "claimant"),
             examples=("coterie resources revoke gpus gpu-1",),
         ),

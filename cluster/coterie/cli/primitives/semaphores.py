@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.semaphores import OPERATIONS
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 SEMAPHORES = NameSource("/v1/semaphores", "semaphores")
@@ -61,11 +62,17 @@ GROUP = PrimitiveCommand(
             name="release",
             summary="Release the units of a grant, or some of them with --units.",
             call="POST /v1/semaphores/{name}/release",
+            details=only_your_own("semaphores revoke"),
             columns=("released", "units"),
             examples=(
                 "coterie semaphores release printers --token $TOKEN --units 1",
                 "coterie semaphores release printers --token $TOKEN",
             ),
+        ),
+        revoke_verb(
+            "semaphore",
+            call="POST /v1/semaphores/{name}/revoke",
+            examples=('coterie semaphores revoke printers --token $TOKEN --reason "paper jam"',),
         ),
         Verb(
             name="delete",

@@ -9,6 +9,7 @@ import click
 
 from coterie.api.sessions import OPERATIONS
 from coterie.cli.derived import derived
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
 
 
@@ -31,21 +32,22 @@ def with_meta(body: dict[str, Any]) -> dict[str, Any]:
 
 
 def renewed(response: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return one list of the renewed and the expired sessions."""
-    alive = [
-        {"session": session, "expires_in_ms": left_ms, "alive": True}
-        for session, left_ms in response["alive"].items()
+    """Return a row for each session. A revoked one is not renewed, although it has not ended."""
+    revoked = set(response.get("revoked", ()))
+    return [
+        {
+            "session": session,
+            "expires_in_ms": response["alive"].get(session),
+            "alive": session in response["alive"],
+            "revoked": session in revoked,
+        }
+        for session in (*response["alive"], *response["expired"])
     ]
-    gone = [
-        {"session": session, "expires_in_ms": None, "alive": False}
-        for session in response["expired"]
-    ]
-    return alive + gone
 
 
 GROUP = PrimitiveCommand(
     name="sessions",
-    summary="Open, renew and close sessions. A session holds locks, tickets and tasks.",
+    summary="Open, renew, close and revoke sessions. A session holds locks, tickets and tasks.",
     details="A session expires if it is not renewed within its TTL, and everything it holds is "
     "released. A script that opens a session has to renew it, or needs a TTL that covers its whole "
     'run. "coterie lock NAME -- COMMAND" does all of this automatically.',
@@ -75,7 +77,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="keepalive",
-            summary="Renew sessions for their whole TTL; exit code 1 if one has ended.",
+            summary="Renew sessions for their whole TTL; exit code 1 if one has ended or is revoked.",
             call="POST /v1/sessions/keepalive",
             parameters=(
                 CliParameter(
@@ -86,10 +88,10 @@ GROUP = PrimitiveCommand(
                     metavar="SESSION...",
                 ),
             ),
-            # Without an Idempotency-Key, which would return an old response.
+            # Without an Idempotency-Key: nodes of release 0.2.0 would return an old response.
             is_repeatable=True,
             success=lambda response: not response["expired"],
-            columns=("session", "expires_in_ms", "alive"),
+            columns=("session", "expires_in_ms", "alive", "revoked"),
             view=renewed,
             id_field="session",
             examples=("coterie sessions keepalive $COTERIE_SESSION $OTHER",),
@@ -112,10 +114,16 @@ GROUP = PrimitiveCommand(
             name="close",
             summary="Close sessions, and release everything they hold.",
             call="DELETE /v1/sessions/{session}",
+            details=only_your_own("sessions revoke"),
             parameters=(part("session", SESSIONS, is_many=True),),
             one_request_per="session",
             done_text="closed",
-            examples=("coterie sessions close $OTHER",),
+            examples=("coterie sessions close $COTERIE_SESSION",),
+        ),
+        revoke_verb(
+            "session",
+            call="POST /v1/sessions/{session}/revoke",
+            examples=('coterie sessions revoke $OTHER --reason "host a7 hangs"',),
         ),
     ),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -11,6 +12,7 @@ from coterie.api.tasks import OPERATIONS, OVERLAP_RULES
 from coterie.cli.completion import NameSource
 from coterie.cli.derived import derived
 from coterie.cli.primitives.jobs import ERROR, with_error
+from coterie.cli.revoking import only_your_own, revoke_verb
 from coterie.cli.verbs import (
     OPEN_SESSION,
     CliParameter,
@@ -171,6 +173,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release",
             call="POST /v1/pools/{pool}/release",
+            details=only_your_own("tasks revoke"),
             parameters=(_HELD, ERROR),
             prepare=lambda values: with_error(with_tokens(values)),
             view=outcome("released"),
@@ -182,8 +185,15 @@ GROUP = PrimitiveCommand(
         Verb(
             name="leave",
             call="POST /v1/pools/{pool}/leave",
+            details=only_your_own("tasks revoke"),
             columns=("left", "freed"),
             examples=("coterie tasks leave reports",),
+        ),
+        revoke_verb(
+            "pool",
+            replace(part("name", POOLS), metavar="POOL"),
+            call="POST /v1/pools/{name}/revoke",
+            examples=('coterie tasks revoke reports --task import-8 --reason "it hangs"',),
         ),
         Verb(
             name="pause",
