@@ -54,9 +54,9 @@ async def take(cluster: ProcessCluster) -> None:
         await page.set_viewport_size({"width": 390, "height": 720})
         await visit(page, "locks?search=nightly", "Locks")
         await save(page, "phone", None)
-        await page.get_by_role("button", name="End holder’s session").click()
-        await page.get_by_text("This does not stop the client").wait_for()
-        await save(page, "end-session", None)
+        await page.get_by_role("button", name="Revoke").click()
+        await page.get_by_text("The holder is told to stop").wait_for()
+        await save(page, "revoke", None)
         await page.keyboard.press("Escape")
 
         await page.set_viewport_size({"width": 1200, "height": 600})

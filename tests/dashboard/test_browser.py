@@ -91,7 +91,8 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page)
         await visit(page, address.format_map(shop.sessions), heading)
         await _check_accessibility(page)
         text = await page.locator("main").inner_text()
-        assert not [word for word in ("undefined", "NaN", "null", "right now") if word in text]
+        unexpected = ("undefined", "NaN", "null", "right now", "Revoked", "revocation")
+        assert not [word for word in unexpected if word in text]
     await page.set_viewport_size(PHONE)
     for address, heading in PAGES.items():
         await visit(page, address.format_map(shop.sessions), heading)
@@ -112,9 +113,9 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
         await page.keyboard.press("Tab")
     dialog = page.get_by_role("dialog")
     # Pressing Enter twice must not confirm, and the focus must return to the button.
-    for keys in (["Enter"], ["Escape"], ["Tab", "Enter"]):
+    for keys in (["Enter"], ["Escape"], ["Shift+Tab", "Space", "Tab", "Tab", "Enter"]):
         await page.keyboard.press("Enter")
-        await expect(dialog).to_contain_text("semaphore database 3 units")
+        await expect(dialog).to_contain_text("The holder is told to stop")
         if keys == ["Escape"]:
             await _check_accessibility(page)
         for key in keys:
@@ -128,7 +129,41 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
     earlier = time.gmtime(shop.api.node.wall_ms() / 1_000 - 90)
     await page.get_by_label("Held at").fill(time.strftime("%Y-%m-%dT%H:%M", earlier))
     await expect(holders).to_have_count(1)
-    await expect(page.get_by_role("row", name="report-1")).to_contain_text("session closed")
+    await expect(page.get_by_role("row", name="report-1")).to_contain_text("revoked by force")
+
+
+async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
+    api, main, dialog = shop.api, page.get_by_role("main"), page.get_by_role("dialog")
+    waiting = "Revoked. Waiting for the client to stop, at most 15m."
+    for address, heading, row in (
+        ("semaphores", "Semaphores", "database"),
+        ("resources", "Tickets", ""),
+        ("barriers", "Barriers", ""),
+        ("pool?name=reports", "reports", ""),
+        ("locks", "Locks", "nightly-report"),
+    ):
+        await visit(page, address, heading)
+        await expect(main).not_to_contain_text("Revoked")
+        await _row(page, row).get_by_role("button", name="Revoke").first.click()
+        await dialog.get_by_label("Reason").fill(f"new {heading}")
+        await dialog.get_by_role("button", name="Revoke").click()
+        await expect(main.get_by_text(waiting)).to_have_count(1)
+
+    holder = shop.sessions["report-1"]
+    await expect(_row(page, "nightly-report").locator("[data-label=Holder]")).to_contain_text(
+        "report-1"
+    )
+    await visit(page, f"session?id={holder}", "report-1")
+    await expect(page.get_by_role("row", name="new Locks")).to_contain_text("nightly-report")
+    await _check_accessibility(page)
+    await main.get_by_role("button", name="Revoke session").click()
+    await expect(dialog).to_contain_text("semaphore database 3 units")
+    await page.keyboard.press("Escape")
+    await _act(main, "Revoke session", waiting)
+    await expect(main.get_by_role("row", name=f"session {holder}")).to_be_visible()
+    await api.delete(f"/v1/sessions/{holder}")
+    await visit(page, "locks", "Locks")
+    await expect(_row(page, "nightly-report")).not_to_contain_text("Revoked")
 
 
 async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
@@ -202,8 +237,9 @@ async def test_hostile_names_on_a_phone_through_a_proxy(
             await expect(page.locator("tbody").first).to_contain_text(cell)
             assert await page.locator("main img").count() == 0
             assert await page.evaluate("document.documentElement.scrollWidth") == PHONE["width"]
-        await _act(page.get_by_role("main"), "End session", "has ended")
-        assert (await api.get("/v1/locks")).body == {"locks": []}
+        await _act(page.get_by_role("main"), "Revoke", "Revoked")
+        [session] = (await api.get("/v1/sessions")).body["sessions"]
+        assert [grant["name"] for grant in session["revoked"]] == [evil]
         await page.goto(f"{url}#/tube?name=..")
         await expect(page.get_by_role("main")).to_contain_text("cannot request the name")
         with pytest.raises(Error, match="TrustedHTML"):
@@ -282,14 +318,14 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
 
         await sign_in(page, reader)
         await expect(main).to_contain_text("Read-only")
-        await main.get_by_role("button", name="End session").click()
+        await main.get_by_role("button", name="Revoke session").click()
         await expect(page.get_by_role("dialog")).to_contain_text("the right admin sessions")
-        await expect(page.get_by_role("dialog").get_by_text("End session")).to_be_disabled()
+        await expect(page.get_by_role("dialog").get_by_text("Revoke session")).to_be_disabled()
         await page.keyboard.press("Escape")
         await page.get_by_role("button", name="Sign out").click()
 
         await sign_in(page, admin)
-        await _act(main, "End session", "has ended")
+        await _act(main, "Revoke session", "Revoked")
         await visit(page, "tokens", "Tokens")
         await _act(_row(page, _id_of(team)), "Revoke", "was revoked")
         await visit(page, "cluster", "Cluster")
@@ -299,7 +335,7 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
         verify = ("backup", "verify", await (await download.value).path())
         subprocess.run([sys.executable, "-m", "coterie", *verify], check=True)
         calls = {
-            f"DELETE /v1/sessions/{session}",
+            f"POST /v1/sessions/{session}/revoke",
             f"DELETE /v1/tokens/{_id_of(team)}",
             "GET /v1/cluster/backup",
         }

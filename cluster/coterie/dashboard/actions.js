@@ -14,9 +14,10 @@ import { code, html, notice } from "./ui.js";
  * @property {string} label Text of the button.
  * @property {string} question
  * @property {string | (() => Promise<Content>)} effect What will happen.
+ * @property {Content} [fields] Inputs with names.
  * @property {string[]} needs Rights.
  * @property {boolean} [isDangerous] It cannot be undone.
- * @property {(send: Send) => Promise<string>} run Returns the message for the user.
+ * @property {(send: Send, fields: FormData) => Promise<string>} run Returns the message for the user.
  */
 
 const TOAST_MS = 6_000;
@@ -38,9 +39,12 @@ export function button(action) {
     title=${missing ? `Needs the right “${missing}”` : action.question} onClick=${ask}>${action.label}</button>`;
 }
 
-/** @param {{id: string, action: Action, missing?: string}} props `id` is the Idempotency-Key. */
+/** @param {{id: string, action: Action, missing?: string}} props `id` is for the Idempotency-Key. */
 function Confirmation({ id, action, missing }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  const form = useRef(/** @type {HTMLFormElement | null} */ (null));
+  // With other values, it is another request, which needs another key.
+  const edits = useRef(0);
   const [effect, setEffect] = useState(/** @type {Content} */ (null));
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -59,7 +63,7 @@ function Confirmation({ id, action, missing }) {
   /** @type {Send} */
   async function send(call, params, body) {
     const [method, template] = call.split(" ");
-    const headers = { "Content-Type": "application/json", "Idempotency-Key": id };
+    const headers = { "Content-Type": "application/json", "Idempotency-Key": `${id}-${edits.current}` };
     const response = await request(pathOf(template, params), { method, headers, body: JSON.stringify(body) });
     return response.status === 204 ? null : response.json();
   }
@@ -68,7 +72,7 @@ function Confirmation({ id, action, missing }) {
     setBusy(true);
     toast.replaceChildren();
     try {
-      const message = await action.run(send);
+      const message = await action.run(send, new FormData(form.current ?? undefined));
       close();
       announce(message);
     } catch (error) {
@@ -86,6 +90,8 @@ function Confirmation({ id, action, missing }) {
     <dialog ref=${dialog} aria-labelledby="question" aria-describedby="effect">
       <h2 id="question">${action.question}</h2>
       <div id="effect">${effect}</div>
+      <form ref=${form} onInput=${() => edits.current++}
+        onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>${!missing && action.fields}</form>
       ${error && notice("bad", error)}
       <div class="tools">
         <button autofocus onClick=${close}>Back</button>

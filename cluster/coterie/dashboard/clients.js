@@ -1,25 +1,40 @@
-// Sessions wherever they appear: by their names instead of their ids, with the button that ends them.
+// Sessions wherever they appear: by their names instead of their ids, with the buttons that revoke.
 
 import { h } from "preact";
 import { button } from "./actions.js";
 import { Reader } from "./api.js";
-import { NONE, count, number } from "./format.js";
+import { NONE, count, duration, number } from "./format.js";
 import { may } from "./rights.js";
-import { code, html, link } from "./ui.js";
+import { code, html, link, small } from "./ui.js";
 
 const IDS_PER_REQUEST = 100;
+/** For each session. The parameter `entries` also limits its revoked grants. */
+const REVOKED_MAX = 20;
 const KNOWN_MAX = 10_000;
+/** The kind in a right, for each collection that has grants. */
+const RIGHTS = {
+  locks: "locks",
+  semaphores: "semaphores",
+  resources: "tickets",
+  barriers: "barriers",
+  pools: "tasks",
+};
 
 /**
- * The name of a session never changes.
- * @type {Map<string, string | null>}
+ * The name of a session never changes, so only the views of holders are read again.
+ * @type {Map<string, Api.SessionView>}
  */
-const names = new Map();
+const views = new Map();
 /**
  * Sessions on the page that is being loaded.
  * @type {Set<string>}
  */
 const wanted = new Set();
+/**
+ * Those among them whose revocations are shown.
+ * @type {Set<string>}
+ */
+const holders = new Set();
 
 /**
  * Return the name of a session, or else its id. `loadNames` runs before it is rendered.
@@ -31,7 +46,7 @@ export function nameOf(id, format = (/** @type {string} */ name) => name) {
 }
 
 /** @param {{id: string, format: (name: string) => string}} props */
-const Name = ({ id, format }) => format(names.get(id) ?? id);
+const Name = ({ id, format }) => format(views.get(id)?.name ?? id);
 
 /**
  * Return a link to a session.
@@ -40,17 +55,22 @@ const Name = ({ id, format }) => format(names.get(id) ?? id);
 export const client = (id) => (id ? link(nameOf(id), "session", { id }) : NONE);
 
 /**
- * Read the names that the page needs.
+ * Read the names and revocations that the page needs.
  * @param {Reader} reader
  */
 export async function loadNames(reader) {
-  if (names.size > KNOWN_MAX) names.clear();
-  const missing = [...wanted].filter((id) => !names.has(id));
+  if (views.size > KNOWN_MAX) views.clear();
+  const missing = [...wanted].filter((id) => !views.has(id) || holders.has(id));
   wanted.clear();
+  holders.clear();
   while (missing.length && may("read sessions")) {
     const ids = missing.splice(0, IDS_PER_REQUEST).join();
-    const { sessions } = await reader.get("/v1/sessions", { ids, entries: 1, limit: IDS_PER_REQUEST });
-    for (const { session, name } of sessions) names.set(session, name);
+    const { sessions } = await reader.get("/v1/sessions", {
+      ids,
+      entries: REVOKED_MAX,
+      limit: IDS_PER_REQUEST,
+    });
+    for (const view of sessions) views.set(view.session, view);
   }
 }
 
@@ -65,30 +85,81 @@ export function partOf({ kind, part, units }) {
 }
 
 /**
- * Return the button that ends a session.
+ * Return the button that revokes a grant, and what its revocation waits for.
+ * @param {keyof typeof RIGHTS} collection
+ * @param {string} name
+ * @param {{session: string | null, token: number | null}} holder
+ */
+export function revokeGrant(collection, name, { session, token }) {
+  if (!session || !token) return null;
+  holders.add(session);
+  const action = revokeButton({
+    label: "Revoke",
+    question: `Revoke this grant of “${name}”?`,
+    needs: [`admin ${RIGHTS[collection]}/${name}`],
+    effect: async () => html`
+      <p><strong>${views.get(session)?.name}</strong> ${code(session)}, token ${token}</p>
+      <p>The holder is told to stop. The grant ends when the holder releases it, or else when its session
+        expires, with everything that it holds.</p>`,
+    // With the token, the request cannot hit the next holder.
+    post: (send, body) => send(`POST /v1/${collection}/{name}/revoke`, { name }, { ...body, token }),
+  });
+  return [action, h(Revocation, { session, token })];
+}
+
+/** @param {{session: string, token: number}} props */
+function Revocation({ session, token }) {
+  const view = views.get(session);
+  const isRevoked = view?.revoked?.some((grant) => grant.token === token || grant.kind === "session");
+  return small(isRevoked && `Revoked. ${waitingText(view?.expires_in_ms)}`);
+}
+
+/**
+ * Return the button that revokes a session.
  * @param {string} session
  */
-export const endSession = (session, label = "End session") =>
-  button({
-    label,
-    question: "End this session?",
+export const revokeSession = (session) =>
+  revokeButton({
+    label: "Revoke session",
+    question: "Revoke this session?",
     needs: ["admin sessions"],
-    isDangerous: true,
     async effect() {
       const reader = new Reader(new AbortController().signal);
       const { name, holds, more_holds } = await reader.get("/v1/sessions/{session}", { session, entries: 8 });
-      const loss = holds.length ? "these go to their next waiters:" : "holds nothing.";
       return html`
         <p><strong>${name}</strong> ${code(session)}</p>
-        <p>It leaves all queues, and ${loss}</p>
+        <p>Its client is told to stop. The session ends when the client closes it, or else when it expires.
+          ${holds.length ? " Then these go to their next waiters:" : " It holds nothing."}</p>
         <ul>
           ${holds.map((hold) => html`<li>${hold.kind} <strong>${hold.name}</strong> ${partOf(hold)}</li>`)}
           ${more_holds && html`<li>and ${number(more_holds)} more</li>`}
-        </ul>
-        <p>This does not stop the client. If it still runs, it can work until it notices the loss.</p>`;
+        </ul>`;
     },
-    async run(send) {
-      await send("DELETE /v1/sessions/{session}", { session });
-      return "The session has ended.";
+    post: (send, body) => send("POST /v1/sessions/{session}/revoke", { session }, body),
+  });
+
+/** @param {number | undefined} ms Until the session expires. */
+export const waitingText = (ms) => `Waiting for the client to stop, at most ${duration(ms)}.`;
+
+/**
+ * @param {Omit<import("./actions.js").Action, "run"> & {
+ *   post: (send: import("./actions.js").Send, body: object) => Promise<Api.RevokeStatus>
+ * }} action
+ */
+const revokeButton = ({ post, ...action }) =>
+  button({
+    ...action,
+    isDangerous: true,
+    fields: html`
+      <input name="reason" aria-label="Reason" placeholder="Reason (optional); the client sees it" />
+      <label class="notice bad">
+        <input type="checkbox" name="force" />
+        <span><strong>Force:</strong> do not wait. If the client still runs, it works at the same time as the
+          next holder.</span>
+      </label>`,
+    async run(send, fields) {
+      const body = { reason: fields.get("reason") || undefined, force: fields.has("force") };
+      const { ended, ends_within_ms } = await post(send, body);
+      return ended ? "It has ended." : `Revoked. ${waitingText(ends_within_ms)}`;
     },
   });

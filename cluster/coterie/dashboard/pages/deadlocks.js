@@ -1,6 +1,6 @@
 // Deadlocks as graphs: sessions and objects in a ring, with the same steps as text.
 
-import { client, endSession, nameOf } from "../clients.js";
+import { client, nameOf, revokeSession } from "../clients.js";
 import { count, shorten } from "../format.js";
 import { hint, html } from "../ui.js";
 
@@ -22,7 +22,7 @@ export function deadlock({ likely, circle, sessions }) {
     ({ session, want, blocked_by }) => html`
     <li key=${session}>
       <span>${client(session)} waits for <b>${objectOf(want)}</b>, blocked by ${client(blocked_by)}</span>
-      ${endSession(session)}
+      ${revokeSession(session)}
     </li>`,
   );
   const cure = likely ? "One must release, stop waiting, or end." : "Others may still release the objects.";

@@ -13,6 +13,7 @@ const ENDS = {
   released: ["released", "info"],
   upgraded: ["upgraded", "info"],
   closed: ["session closed", "warning"],
+  revoked: ["revoked by force", "bad"],
   expired: ["session expired", "bad"],
 };
 

@@ -1,7 +1,7 @@
 // Holders and waiters: locks, semaphores, tickets and barriers.
 
 import { PAGE_SIZE } from "../api.js";
-import { client, endSession, nameOf } from "../clients.js";
+import { client, nameOf, revokeGrant } from "../clients.js";
 import { count, duration, number, sentence, time } from "../format.js";
 import { may } from "../rights.js";
 import {
@@ -56,8 +56,8 @@ export async function locks(reader, { search, after }) {
       Waiters: (lock) => amount(lock.queue_length, "warning"),
       "Next in line": ({ waiters: [first], holders }) =>
         first && [waiting(first), small(advice(first, holders))],
-      Actions: ({ holders: [first], more_holders }) =>
-        first && !more_holders ? endSession(first.session, "End holder’s session") : "",
+      Actions: ({ name, holders: [first], more_holders }) =>
+        first && !more_holders ? revokeGrant("locks", name, first) : "",
     }) ?? nothing("held locks", "coterie lock nightly-report -- sleep 600"),
     pager(next),
   ];
@@ -77,7 +77,7 @@ export async function lock(reader, { name = "" }) {
         Session: ({ session, note }) => [client(session), small(note)],
         "Held for": (holder) => since(holder.held_for_ms),
         "Fencing token": (holder) => holder.token,
-        Actions: (holder) => endSession(holder.session),
+        Actions: (holder) => revokeGrant("locks", name, holder),
       }) ?? empty("No session holds this lock."),
       hint(more(more_holders)),
     ),
@@ -114,7 +114,8 @@ export async function semaphores(reader, { search, after }) {
           row.holders,
           (one) => [
             client(one.session),
-            ` holds ${count(one.units, "unit")} for ${duration(one.held_for_ms)}`,
+            ` holds ${count(one.units, "unit")} for ${duration(one.held_for_ms)} `,
+            revokeGrant("semaphores", row.name, one),
           ],
           row.more_holders,
         ),
@@ -136,7 +137,11 @@ export async function resources(reader, { search, after }) {
       Holders: (row) =>
         some(
           row.tickets.filter((one) => one.claimant),
-          (one) => [client(one.claimant), ` holds ${one.ticket} for ${duration(one.held_for_ms)}`],
+          (one) => [
+            client(one.claimant),
+            ` holds ${one.ticket} for ${duration(one.held_for_ms)} `,
+            revokeGrant("resources", row.name, { session: one.claimant, token: one.claim_token }),
+          ],
         ),
       Waiters: (row) => some(row.waiters, waiting),
     }) ?? nothing("resources", "coterie resources --help"),
@@ -156,7 +161,11 @@ export async function barriers(reader, { search, after }) {
       Inside: (row) =>
         some(
           row.members.filter((one) => !one.has_left),
-          (one) => [client(one.session), ` for ${duration(one.entered_for_ms)}`],
+          (one) => [
+            client(one.session),
+            ` for ${duration(one.entered_for_ms)} `,
+            revokeGrant("barriers", row.name, one),
+          ],
         ),
       Waiters: (row) => some(row.waiters, waiting),
     }) ?? nothing("barriers", "coterie barriers --help"),

@@ -2,7 +2,7 @@
 
 import { button } from "../actions.js";
 import { PAGE_SIZE } from "../api.js";
-import { client } from "../clients.js";
+import { client, revokeGrant } from "../clients.js";
 import { count, duration, number, relative, shorten } from "../format.js";
 import {
   amount,
@@ -107,6 +107,7 @@ const tasks = ({ pool, tasks }) =>
     Actions: (task) => [
       (task.schedule || task.state === "failed") && run(pool, task),
       task.schedule && pause(pool, task.id, task.schedule.paused),
+      revokeGrant("pools", pool, { session: task.holder, token: task.token }),
     ],
   }) ?? empty("This pool has no tasks.");
 

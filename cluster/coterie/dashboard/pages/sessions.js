@@ -1,8 +1,9 @@
 // Sessions, with everything that they hold and wait for.
 
-import { endSession, partOf } from "../clients.js";
+import { partOf, revokeSession, waitingText } from "../clients.js";
 import { duration, payload, shorten } from "../format.js";
 import {
+  badge,
   code,
   empty,
   facts,
@@ -57,7 +58,7 @@ export async function sessions(reader, { search, after }) {
       Holds: (row) => objects(row.holds, row.more_holds),
       "Waits for": (row) => objects(row.waits, row.more_waits),
       "Expires in": expiry,
-      Actions: (row) => endSession(row.session),
+      Actions: (row) => revokeSession(row.session),
     }) ?? nothing("sessions", "coterie sessions open --ttl 10m --name me"),
     pager(next),
   ];
@@ -70,13 +71,24 @@ export async function session(reader, { id = "" }) {
     reader.get("/v1/explain", { session: id }),
   ]);
   return [
-    heading(view.name ?? id, ["Session ", code(id)], endSession(id)),
+    heading(view.name ?? id, ["Session ", code(id)], revokeSession(id)),
     facts({
       "Expires in": expiry(view),
       TTL: duration(view.ttl_ms),
       "Last renewed": `${duration(view.ttl_ms - view.expires_in_ms)} ago`,
     }),
     explained.deadlock && deadlock(explained.deadlock),
+    !!view.revoked?.length &&
+      section(
+        "Revoked",
+        table(view.revoked, (grant) => grant.token, {
+          Object: object,
+          Details: ({ part, force }) => [part, " ", force && badge("by force", "bad")],
+          "Fencing token": (grant) => grant.token,
+          Reason: (grant) => grant.reason,
+        }),
+        hint("The session cannot be renewed. ", waitingText(view.expires_in_ms)),
+      ),
     section(
       "Holds",
       table(view.holds, (hold) => hold.token, {
@@ -101,7 +113,10 @@ export async function session(reader, { id = "" }) {
 }
 
 /** @param {Api.SessionView} view */
-const expiry = ({ expires_in_ms, ttl_ms }) => meter(expires_in_ms / ttl_ms, duration(expires_in_ms));
+const expiry = ({ expires_in_ms, ttl_ms, revoked }) => [
+  meter(expires_in_ms / ttl_ms, duration(expires_in_ms)),
+  !!revoked?.length && small("a revocation prevents renewals"),
+];
 
 /** @param {unknown} meta */
 const pairsOf = (meta) =>
