@@ -192,11 +192,14 @@ export class Client {
 /**
  * @typedef {object} Lock
  * @property {number} token the fencing token; reading it throws if the lock is no longer held
- * @property {AbortSignal} signal aborted when the lock is lost or released
- * @property {() => Promise<void>} release
+ * @property {AbortSignal} signal aborted when the lock is lost, revoked or released
+ * @property {() => Promise<void>} release call it when the work has stopped, also after a loss
  */
 
-/** A session and its locks. Create it with `Client.session`. */
+/**
+ * A session and its locks. Create it with `Client.session`.
+ * It ends when a renewal fails, or shortly before the TTL has passed since the last one was sent.
+ */
 export class Session {
   #client;
   #ttlMs;
@@ -205,14 +208,12 @@ export class Session {
   #timer;
   #ended = new AbortController();
   #wake = new AbortController();
-  /** @type {number | null} The last `holds_revision` compared; null forces a comparison. */
-  #revision = null;
   /** @type {Map<string, {token: number, lost: AbortController}>} */
   #held = new Map();
   /** @type {Set<string>} */
   #acquiring = new Set();
-  /** @type {Map<string, Promise<void>>} */
-  #releasing = new Map();
+  /** Resolved when no release is in progress. */
+  #released = Promise.resolve();
 
   /**
    * @param {Client} client
@@ -246,20 +247,17 @@ export class Session {
       const signals = signal ? [signal, this.signal] : [this.signal];
       return this.#hold(name, await this.#acquire(name, AbortSignal.any(signals)));
     } catch (error) {
-      this.renewNow();
+      this.#release(name, this.#tokenOf(name));
       throw error;
     } finally {
       this.#acquiring.delete(name);
-      // Changes of this lock were ignored while it was being acquired.
-      this.#revision = null;
     }
   }
 
   /** Release all locks. If the cluster is unreachable, they expire with the session. */
   async close() {
     this.#end(new Error("session closed"));
-    const signal = AbortSignal.timeout(this.#ttlMs);
-    await this.#client.call(`DELETE /v1/sessions/${this.id}`, null, { signal }).catch(() => {});
+    await this.#cleanUp(`DELETE /v1/sessions/${this.id}`, null).catch(() => {});
   }
 
   /** Send the next keepalive without delay. */
@@ -270,12 +268,16 @@ export class Session {
   /**
    * Handle a push for this session; called by the client.
    * @param {string} push
-   * @param {{name: string, token: number}} event
+   * @param {{kind: string, name: string, token: number}} event
    */
-  onPush(push, { name, token }) {
+  onPush(push, { kind, name, token }) {
     if (push === "expired" || push === "closed") this.#end(new Error(`session ${push}`));
+    else if (push === "expiring" || push === "revoked") this.renewNow();
     else if (push === "released") this.#drop(name, token, new Error("released by another client"));
-    if (push === "expiring" || push === "granted" || push === "released") this.renewNow();
+    else if (push === "granted" && kind === "lock") {
+      // A node that hung can grant a lock after its caller has given up.
+      if (!this.#held.has(name) && !this.#acquiring.has(name)) this.#release(name, token);
+    }
   }
 
   /**
@@ -285,14 +287,14 @@ export class Session {
    */
   async #acquire(name, signal) {
     // Otherwise the response could contain the grant that is being released.
-    await this.#releasing.get(name);
+    await this.#released;
     const body = { session: this.id, wait: `${WAIT_MS}ms` };
     const options = { signal, attemptMs: WAIT_MS + ATTEMPT_MS };
     for (;;) {
       try {
         return (await this.#call(`POST ${lockPath(name)}/acquire`, body, options)).token;
       } catch (error) {
-        if (!hasCode(error, "lock_held")) throw error;
+        if (!hasCode(error, "lock_held", "grant_ended")) throw error;
       }
     }
   }
@@ -315,7 +317,6 @@ export class Session {
         return token;
       },
       async release() {
-        if (lost.signal.aborted) return;
         const released = session.#release(name, token);
         session.#drop(name, token, new Error("lock released"));
         await released;
@@ -324,17 +325,29 @@ export class Session {
   }
 
   /**
+   * Return the token of a grant that crossed the cancel of its operation, if there is one.
+   * @param {string} name
+   * @returns {Promise<number | undefined>}
+   */
+  async #tokenOf(name) {
+    /** @type {{holds: {kind: string, name: string, token: number}[]}} */
+    const { holds } = await this.#call(`GET /v1/sessions/${this.id}`);
+    return holds.find((hold) => hold.kind === "lock" && hold.name === name)?.token;
+  }
+
+  /**
    * Release a grant. If that fails, end the session, so that the grant expires.
    * @param {string} name
-   * @param {number} token
+   * @param {number | Promise<number | undefined>} token
    */
   #release(name, token) {
-    const released = this.#call(`POST ${lockPath(name)}/release`, { session: this.id, token })
+    const call = `POST ${lockPath(name)}/release`;
+    const released = Promise.resolve(token)
+      .then((token) => token && this.#cleanUp(call, { session: this.id, token }))
       .catch((error) => {
         if (!hasCode(error, "not_holder", "stale_token")) this.#end(error);
-      })
-      .finally(() => this.#releasing.delete(name));
-    this.#releasing.set(name, released);
+      });
+    this.#released = this.#released.then(() => released);
     return released;
   }
 
@@ -354,35 +367,24 @@ export class Session {
   async #keepAlive() {
     // A node that hangs must leave enough time to try the others.
     const options = { attemptMs: Math.min(ATTEMPT_MS, this.#ttlMs / 5) };
-    const path = `/v1/sessions/${this.id}`;
     for (let sentAt = performance.now(); ; ) {
       await sleep(sentAt + this.#ttlMs / 5 - performance.now(), this.#wake.signal);
       this.#wake = new AbortController();
       sentAt = performance.now();
-      const renewed = await this.#call(`POST ${path}/keepalive`, null, options);
+      await this.#call(`POST /v1/sessions/${this.id}/keepalive`, null, options);
       this.#check();
       this.#extend(sentAt);
-      if (renewed.holds_revision === this.#revision) continue;
-      this.#revision = renewed.holds_revision;
-      const before = new Map(this.#held);
-      this.#compare(before, (await this.#call(`GET ${path}`, null, options)).holds);
     }
   }
 
   /**
-   * Drop the locks that the session has lost, and release those that no caller wants.
-   * @param {Map<string, {token: number}>} before the locks held before the read of `holds`
-   * @param {{kind: string, name: string, token: number}[]} holds
+   * Run an operation that is also useful after the session has ended here: other clients wait for it.
+   * @param {string} call
+   * @param {object | null} body
    */
-  #compare(before, holds) {
-    const locks = new Map(holds.filter((h) => h.kind === "lock").map((h) => [h.name, h.token]));
-    for (const [name, { token }] of before) {
-      if (locks.get(name) !== token) this.#drop(name, token, new Error("lock no longer held"));
-    }
-    for (const [name, token] of locks) {
-      const known = this.#held.has(name) || this.#acquiring.has(name) || this.#releasing.has(name);
-      if (!known) this.#release(name, token);
-    }
+  #cleanUp(call, body) {
+    const signal = AbortSignal.timeout(Math.min(this.#ttlMs, TIMER_MAX_MS));
+    return this.#call(call, body, { signal });
   }
 
   /** @type {Client["call"]} */

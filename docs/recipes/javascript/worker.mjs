@@ -6,9 +6,10 @@ const { COTERIE_ENDPOINTS, COTERIE_ACCESS_TOKEN, TTL = "10s" } = process.env;
 const client = new Client(COTERIE_ENDPOINTS.split(","), { token: COTERIE_ACCESS_TOKEN });
 process.once("SIGINT", () => client.close());
 
+let lock;
 try {
   const session = await client.session({ ttl: TTL });
-  const lock = await session.lock("reports/daily");
+  lock = await session.lock("reports/daily");
   for (;;) {
     console.log(`working with token ${lock.token}`);
     await sleep(1000, null, { signal: lock.signal });
@@ -16,5 +17,6 @@ try {
 } catch (error) {
   console.log(`stopped: ${(error.cause ?? error).message}`);
 } finally {
+  await lock?.release();
   await client.close();
 }

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from coterie import Client
 from coterie.gateway.principals import root_token
 from tests.browser import open_page
 from tests.integration.cluster import NAMES, Cluster, repeated, started
@@ -154,6 +155,44 @@ async def test_a_push_reports_the_loss(js: Script, call: str, reason: str) -> No
     await repeated(3, attempt)
 
 
+@pytest.mark.parametrize("what", ["${path}", "/v1/sessions/${session.id}"], ids=["lock", "session"])
+async def test_a_revoked_lock_is_kept_until_it_is_released(js: Script, what: str) -> None:
+    reason, token, held, following = await js(f"""
+        const lock = await session.lock(name), token = lock.token, waiting = rival.lock(name);
+        await root.call(`POST {what}/revoke`, {{reason: "deploy"}});
+        const reason = await lost(lock), held = (await view()).holders[0].token;
+        await lock.release();
+        return [reason, token, held, (await waiting).token]""")
+    assert "was revoked (deploy)" in reason
+    assert token == held < following
+
+
+async def test_a_grant_that_ended_before_its_response_is_not_used(js: Script) -> None:
+    """The response is lost, the grant ends, and the operation is repeated with its key."""
+    ended, token = await js("""
+        const call = client.call.bind(client), send = WebSocket.prototype.send;
+        let ended;
+        const withKey = key => WebSocket.prototype.send = function (message) {
+            const items = JSON.parse(message);
+            for (const item of items.filter(item => item[1].endsWith("/acquire"))) {
+                item[3] = key;
+                WebSocket.prototype.send = send;
+            }
+            send.call(this, JSON.stringify(items));
+        };
+        client.call = async (...operation) => {
+            client.call = call;
+            withKey(`~${session.id}`);
+            ended = (await call(...operation)).token;
+            await root.call(`POST ${path}/release`, {session: session.id, token: ended});
+            withKey(`~${session.id}`);
+            return call(...operation);
+        };
+        const lock = await session.lock(name);
+        return [ended, lock.token]""")
+    assert ended < token
+
+
 async def test_the_clock_reports_the_loss(js: Script, cluster: Cluster) -> None:
     """Keepalives keep a lock for longer than its TTL, until no node responds."""
     ttl_s = 2
@@ -234,9 +273,7 @@ async def test_failover(js: Script, cluster: Cluster, stop: signal.Signals) -> N
     await cluster.ended("n1")
     assert await js("return [(await view()).holders[0].token, lock.token]") == [token, token]
     assert await js("await lock.release(); lock = await waiting; return lock.token") > token
-    assert await js("""
-        await root.call(`POST ${path}/release`, {session: session.id, token: lock.token});
-        return lost(lock)""") in {"released by another client", "lock no longer held"}
+    assert "was revoked" in await js("await root.call(`POST ${path}/revoke`); return lost(lock)")
 
 
 async def test_the_worker_of_the_page(cluster: Cluster, tmp_path: Path) -> None:
@@ -250,3 +287,7 @@ async def test_the_worker_of_the_page(cluster: Cluster, tmp_path: Path) -> None:
         assert "stopped: session closed" in first.said
         after = await second.until_said(r"token (\d+)\n")
         assert int(after[1]) > int(before[1])
+        async with Client(cluster.members["n1"].url, token=ROOT_TOKEN) as client:
+            assert (await client.revoke("reports/daily", reason="deploy", wait_ms=30_000)).ended
+        assert await second.ended() == 0
+        assert "was revoked (deploy)" in second.said
