@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
+from coterie import Client
 from jepsen.progress import progress, until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import Program, Programs, module, running
@@ -148,6 +149,22 @@ async def test_beat_with_the_scheduler_class(cluster: Cluster, tmp_path: Path) -
 
         await until(are_done, "what the worker does")
         assert _done(worker) == [message.token for message in sent]
+
+
+async def test_a_revoked_scheduler_releases_its_leadership(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """It is elected again. Its session would not expire during the test."""
+    async with running(cluster, "celery_beat", tmp_path) as programs:
+        broker = Broker(tmp_path / "queue")
+        words = (*BEAT, "--scheduler", "leading:LeadingScheduler")
+        await programs.start(
+            "beat", *words, QUEUE_FOLDER=str(broker.folder), REFRESH_S="1", BEAT_TTL="1h"
+        )
+        token = await broker.until_sent(1)
+        async with Client(cluster.members["n1"].url) as client:
+            await client.revoke("election/celery beat", token)
+        await broker.until_sent(1, after=token)
 
 
 def _done(worker: Program) -> list[int]:

@@ -242,6 +242,23 @@ async def test_a_grant_that_crosses_the_cancel_is_released(js: Script) -> None:
     )
 
 
+async def test_a_grant_whose_response_crosses_the_cancel_is_released(js: Script) -> None:
+    """The cancel is too late for the node, so the client has to release it."""
+    assert (
+        await js("""
+        const call = client.call.bind(client);
+        client.call = async (...operation) => {
+            client.call = call;
+            await call(...operation);
+            throw "enough";
+        };
+        const reason = await session.lock(name).catch(reason => reason);
+        await rival.lock(name);
+        return reason""")
+        == "enough"
+    )
+
+
 async def test_acquire_during_a_release_gets_a_new_grant(js: Script) -> None:
     first, second, held = await js("""
         const first = await session.lock(name), token = first.token;
