@@ -207,7 +207,8 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
-    `revoked`: the first 10,000 grants that the session must release before it can be renewed.
+    `revoked`: the grants that the session must release before it can be renewed; only the first ones if
+    there are more than a page has.
     """
 
     session: str

@@ -151,8 +151,7 @@ class SyncClient(ClientMixin):
     ) -> RevokeStatus:
         """Make the client of a session stop and close it; it cannot be renewed any more.
 
-        Args:
-            reason, force, wait_ms: as for `revoke`.
+        The other arguments are those of `revoke`.
 
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000)
