@@ -17,7 +17,7 @@ from coterie.api.base import Command, GrantEnded, KeyReused, Outcome, Queued, Vo
 from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
-from coterie.api.revocations import RevokeStatus
+from coterie.api.revocations import Revoked, RevokeStatus
 from coterie.api.semaphores import UnitsGranted
 from coterie.api.sessions import (
     RevokeSession,
@@ -73,6 +73,8 @@ def _is_repeat(first: Outcome, again: Outcome) -> bool:
             return all(map(_is_repeat, first.outcomes, again.outcomes))
         case _, GrantEnded(kind, name, token):
             return (kind, name, token) in first.granted()
+        case SessionOpened(), Revoked():
+            return first.session == again.session
         case Reserved(), Reserved():
             jobs = [replace(one, ttr_ms=0) for one in first.jobs]
             return all(replace(one, ttr_ms=0) in jobs for one in again.jobs)
