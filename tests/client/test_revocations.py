@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -220,3 +221,79 @@ async def test_a_runner_continues_its_other_tasks(served: ServedNode, operator: 
         assert states == [("a", "free", 0), ("b", "held", 0), ("a", "held", 0)]
         running.cancel()
         await asyncio.wait({running})
+
+
+async def test_a_revoked_lock_does_not_give_away_the_others(
+    operator: Client, session: Session
+) -> None:
+    """Its `LockLost` ends the owner's block, which closes the session."""
+    sibling = SlowToStop(session.lock("other"))
+    await sibling.works.wait()
+    owner = SlowToStop(session.lock("x"))
+    await owner.works.wait()
+    owner.may_end.set()
+    await operator.revoke("x")
+    with pytest.raises(LockLost):
+        await owner.task
+    closing = asyncio.create_task(session.close())
+    await sibling.stops.wait()
+    for _ in range(5):
+        assert (await operator.lock("other")).holders
+    sibling.may_end.set()
+    await asyncio.gather(closing, sibling.task, return_exceptions=True)
+    assert not (await operator.lock("other")).holders
+
+
+@pytest.mark.parametrize("order", ["ab", "ba"])
+async def test_a_second_revocation_does_not_interrupt_the_clean_up(
+    operator: Client, session: Session, order: str
+) -> None:
+    """If the program catches the loss of the inner lock, that of the outer one still stops it."""
+    locks = {name: session.lock(name) for name in "ab"}
+    steps, may_end = [], asyncio.Event()
+
+    async def work() -> None:
+        async with locks["a"]:
+            with contextlib.suppress(LockLost):
+                async with locks["b"]:
+                    try:
+                        steps.append("works")
+                        await asyncio.Future()
+                    finally:
+                        await may_end.wait()
+                        steps.append("cleaned up")
+            await asyncio.Future()
+
+    working = asyncio.create_task(work())
+    await until(lambda: steps)
+    for name in order:
+        await operator.revoke(name)
+        await until(lambda name=name: locks[name].state == "lost")
+    may_end.set()
+    with pytest.raises(LockLost):
+        await working
+    assert steps == ["works", "cleaned up"]
+
+
+async def test_a_session_with_a_revoked_grant_is_replaced_instead_of_resumed(
+    operator: Client,
+) -> None:
+    old = (await operator.open_session(ttl_ms=3_600_000)).session
+    for name in "xy":
+        await operator.acquire(old, name)
+    await operator.revoke("x")
+    async with operator.session(resume=old) as new, new.lock("y", wait=0):
+        assert new.id != old
+
+
+async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
+    served: ServedNode, operator: Client
+) -> None:
+    async with Client(served.endpoint, clock=served.node.now_ms) as client:
+        session = await client.session().open()
+        await client.acquire(session.id, "x")
+        await operator.revoke("x", reason="deploy")
+        await session._renewer._renew_once(session._renewer._renew)
+        served.node.advance(9_500)
+        with pytest.raises(LockLost, match=r'not renewed for 9s: lock "x" .* \(deploy\)'):
+            session.demand()

@@ -164,7 +164,7 @@ def test_every_response_with_a_token_is_checked_before_it_is_repeated() -> None:
         has_grants = b"fencing token of the grant" in schema and outcome not in NOT_GRANTS
         assert has_grants == (outcome.granted is not Outcome.granted), outcome
         assert has_grants == (outcome in refreshers), outcome
-        remaining = {field for field in outcome.__struct_fields__ if field.endswith("in_ms")}
+        remaining = {field for field in outcome.__struct_fields__ if field.endswith("_in_ms")}
         assert remaining == set(outcome.countdowns), outcome
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
+from coterie.api.tickets import LockResource, UnlockResource
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse
 from tests.gateway.test_grants import Kind, is_free, prepare
@@ -259,3 +260,67 @@ async def test_the_history_shows_force(api: Api) -> None:
     assert [one["end"] for one in (await api.get("/v1/locks/x/history")).body["grants"]] == [
         "revoked"
     ]
+
+
+@pytest.mark.parametrize(
+    ("first_wait", "waits_again"), [("0s", False), ("1m", False), ("1m", True)]
+)
+async def test_a_repeated_revocation_is_about_the_same_grant(
+    api: Api, held: Holding, first_wait: str, waits_again: bool
+) -> None:
+    """Its first request waits until its connection is lost."""
+    request = f"POST {held.kind.acquire.rpartition('/')[0]}/revoke", {"wait": first_wait}, "k"
+    lost, channel = await ChannelClient.open(api), await ChannelClient.open(api)
+    await lost.send([1, *request])
+    await until(lambda: api.node.machine.sessions.get(held.session).revoked)
+    await lost.socket.close()
+    await until(lambda: not api.node.parked)
+    if waits_again:
+        await channel.send([1, *request])
+        await until(lambda: api.node.parked)
+    await held.release()
+    assert not waits_again or (await channel.next(1))[1]["ended"]
+    await api.post(*held.kind.request(held.session))
+    holders = [{"session": held.session, "token": held.token}]
+    assert (await channel.call(*request)).body == {
+        "ended": True,
+        "ends_within_ms": 0,
+        "holders": holders,
+    }
+    assert (await held.renew()).status == 200
+
+
+async def test_an_upgrade_does_not_end_a_revocation(api: Api) -> None:
+    session = await api.open()
+    shared = (await api.acquire("x", session, mode="shared")).body["token"]
+    waiting = asyncio.create_task(api.post("/v1/locks/x/revoke", {"wait": "1m"}))
+    await until(lambda: api.node.parked == 1)
+    exclusive = (await api.acquire("x", session)).body["token"]
+    for token, left in ((shared, [shared, exclusive]), (exclusive, [shared]), (shared, [])):
+        assert api.node.parked == 1
+        await api.post("/v1/locks/x/release", {"session": session, "token": token})
+        renewal = (await api.post(f"/v1/sessions/{session}/keepalive")).body
+        assert [grant["token"] for grant in renewal.get("grants", ())] == left
+    assert (await waiting).body["ended"]
+
+
+async def test_a_revoked_session_neither_keeps_nor_gets_jobs(api: Api) -> None:
+    await prepare(api, "jobs")
+    await api.post("/v1/tubes/x/jobs", {"body": "second"})
+    body = {"session": await api.open()}
+    [job] = (await api.post("/v1/tubes/x/reserve", body)).body["jobs"]
+    await api.post(f"/v1/sessions/{body['session']}/revoke")
+    assert (await api.post("/v1/jobs/1/touch", {"token": job["token"]})).code == "revoked"
+    for path in ("/v1/tubes/x/reserve", "/v1/jobs/2/reserve"):
+        assert (await api.post(path, body)).code == "revoked"
+    assert (await api.post("/v1/jobs/1/delete", {"token": job["token"]})).status == 200
+
+
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_lock_of_ticketd_can_be_revoked(api: Api, force: bool) -> None:
+    session = await api.open()
+    api.node.carry_out(LockResource(session, "x"))
+    assert (await api.post("/v1/resources/x/revoke", {"force": force})).body["ended"] == force
+    assert (await api.post(f"/v1/sessions/{session}/keepalive")).status == 409
+    api.node.carry_out(UnlockResource(session, "x"))
+    assert (await api.post(f"/v1/sessions/{session}/keepalive")).status == 200

@@ -258,6 +258,8 @@ class Program:
         how = rng.choice(("revoke", "revoke", "force", "release"))
         verb = "release" if how == "release" else "revoke"
         body = {"session": session} if how == "release" else {"force": how == "force"}
+        if how == "revoke":
+            body["wait"] = rng.choice((0, 1))
         target = session if rng.random() < 0.2 else token
         if target == token:
             body |= {"token": token} | (

@@ -75,6 +75,8 @@ def _is_repeat(first: Outcome, again: Outcome) -> bool:
             return (kind, name, token) in first.granted()
         case SessionOpened(), Revoked():
             return first.session == again.session
+        case RevokeStatus(), RevokeStatus():
+            return first.holders == again.holders
         case Reserved(), Reserved():
             jobs = [replace(one, ttr_ms=0) for one in first.jobs]
             return all(replace(one, ttr_ms=0) in jobs for one in again.jobs)

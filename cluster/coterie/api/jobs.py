@@ -41,6 +41,7 @@ from coterie.api.fields import (
     length_of,
 )
 from coterie.api.operations import AFTER, LIMIT, PREFIX, Body, Nothing, Query, read, write
+from coterie.api.revocations import Revoked
 from coterie.durations import roughly
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
@@ -745,22 +746,36 @@ OPERATIONS = (
         body=PutJobBody,
         body_bytes_max=HTTP_BODY_BYTES_MAX * JSON_PER_BYTE_MAX + 4096,
     ),
-    write("POST /v1/tubes/{tube}/reserve", ReserveJobs, Reserved, QueueFull, body=ReserveJobsBody),
+    write(
+        "POST /v1/tubes/{tube}/reserve",
+        ReserveJobs,
+        Reserved,
+        QueueFull,
+        Revoked,
+        body=ReserveJobsBody,
+    ),
     write(
         "POST /v1/reserve",
         ReserveJobs,
         Reserved,
         QueueFull,
+        Revoked,
         body=ReserveFromTubesBody,
         summary="Reserve ready jobs from several tubes, ordered as if they were one.",
     ),
     write(
-        "POST /v1/jobs/{job}/reserve", ReserveJob, OneReserved, JobNotFound, JobReserved, QueueFull
+        "POST /v1/jobs/{job}/reserve",
+        ReserveJob,
+        OneReserved,
+        JobNotFound,
+        JobReserved,
+        QueueFull,
+        Revoked,
     ),
     write("POST /v1/jobs/{job}/delete", DeleteJob, JobDeleted, *_HELD, JobReserved),
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
     write("POST /v1/jobs/{job}/bury", BuryJob, JobMoved, *_HELD, body=BuryJobBody),
-    write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD),
+    write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD, Revoked),
     write(
         "POST /v1/jobs/{job}/kick", KickJob, JobKicked, JobNotFound, JobReserved, body=KickJobBody
     ),

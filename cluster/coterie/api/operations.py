@@ -30,7 +30,6 @@ from coterie.api.base import (
     Command,
     GrantEnded,
     Outcome,
-    QueueFull,
     Refusal,
     StaleToken,
     Withdrawn,
@@ -140,7 +139,7 @@ def write(
 
 def revoke(call: str, command: type[Revoke]) -> Operation:
     """Return the operation that revokes grants of an object."""
-    return write(call, command, RevokeStatus, StaleToken, TooManyGrants, QueueFull)
+    return write(call, command, RevokeStatus, StaleToken, TooManyGrants)
 
 
 def read(

@@ -79,10 +79,10 @@ class RevokeStatus(Outcome, frozen=True, tag=181):
     """The grants of `holders` are revoked; it is empty if nothing was held.
 
     `ended`: all of them have ended. If not, they end within `ends_within_ms` while there is a leader.
+    A repeated request reports on the same grants, and waits for them again.
     """
 
     since: ClassVar[int] = 2
-    countdowns: ClassVar[tuple[str, ...]] = ("ends_within_ms",)
 
     ended: bool
     ends_within_ms: Ms
@@ -107,12 +107,13 @@ class Revoked(Refusal, frozen=True, tag=182):
         return {"session": self.session, "grants": [grant._asdict() for grant in self.grants]}
 
     def detail(self) -> str:
-        kind, name, token, reason, *_ = self.grants[0]
+        kind, name, token, reason, part, _ = self.grants[0]
         why = "" if reason is None else f" ({reason})"
         if kind == "session":
             return f'session "{name}" was revoked{why}; stop its work, and close it'
+        what = f'{kind} "{part}" of "{name}"' if part else f'{kind} "{name}"'
         return (
-            f'{kind} "{name}" with token {token} was revoked{why}; stop its work and release it, then '
+            f"{what} with token {token} was revoked{why}; stop its work and release it, then "
             f"session {self.session} can be renewed again"
         )
 

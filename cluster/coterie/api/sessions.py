@@ -247,7 +247,7 @@ OPERATIONS = (
     ),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
     write("POST /v1/sessions/{session}/keepalive", KeepAlive, SessionRenewed, Revoked),
-    write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus, QueueFull),
+    write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
     write("DELETE /v1/sessions/{session}", CloseSession, SessionClosed),
     read(
         "GET /v1/sessions/{session}",

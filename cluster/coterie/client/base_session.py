@@ -31,7 +31,7 @@ CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
 # After the push of a grant, its response has this time to arrive on another connection.
 RESPONSE_LAG_S = 0.3
-# How often the close of a revoked session checks whether its other users have stopped.
+# How often the close after a revocation checks whether the other users have stopped.
 STOP_CHECK_S = 0.02
 
 
@@ -125,6 +125,8 @@ class BaseSession:
         self._holds_revision = 0
         # Since the last renewal, by token. The response with such a grant may still be on its way.
         self._revoked: dict[int, Revocation] = {}
+        # A revocation may end the owner's block, and so close the session, while other tasks work.
+        self._closes_last = False
         self._background: set[asyncio.Task[Any]] = set()
 
     async def __aenter__(self) -> Self:
@@ -203,7 +205,7 @@ class BaseSession:
 
         If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
         from any task. Tasks that hold something or wait under this session are cancelled.
-        A revoked session is closed only after they have stopped.
+        After a revocation, the session is closed only when they have stopped.
 
         Examples:
             >>> await session.close()
@@ -232,7 +234,12 @@ class BaseSession:
     async def _open(self) -> OpenedSession:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
-                renewed = await self.client.keepalive(self._resume)
+                try:
+                    renewed = await self.client.keepalive(self._resume)
+                except Revoked:
+                    # Otherwise the new session would wait for the grants of the old one.
+                    await self.client.close_session(self._resume)
+                    raise
                 found = (await self._read(self._resume)).body
                 self._resumed = found["holds"]
                 return OpenedSession(
@@ -254,9 +261,7 @@ class BaseSession:
         if limit_ms is None:
             return
         until_ms = self.client.clock() + limit_ms
-        while self._renewer.is_revoked and any(
-            each._is_used_by_others(closer) for each in self._held
-        ):
+        while self._closes_last and any(each._is_used_by_others(closer) for each in self._held):
             if self.client.clock() >= until_ms:
                 # The session ends with its TTL.
                 return
@@ -384,6 +389,7 @@ class BaseSession:
         """Stop the users of revoked grants. Each grant is released when its user has stopped."""
         revoked = {each.token: each for each in revocations}
         renewer = self._renewer
+        self._closes_last |= bool(revoked)
         if (whole := revoked.get(self._token)) is not None and renewer.state != "lost":
             renewer.is_revoked = True
             renewer.lose(whole.describe(f"session {self._id}"))

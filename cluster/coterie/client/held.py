@@ -206,7 +206,7 @@ class Held:
             loop = asyncio.get_running_loop()
             call_safely(loop, f"on_state of {self.name}: lost", self._on_state, "lost")
         if self._scope is not None:
-            self._scope.cancel(self._loss())
+            self._scope.cancel(self._loss(), may_wait=self._is_revoked)
 
     def _revoke(self, revoked: Mapping[int, Revocation]) -> None:
         """Mark it as lost if one of its tokens is among these."""

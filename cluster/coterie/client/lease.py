@@ -81,6 +81,7 @@ class Lease:
         self.interval_ms = max(20, interval_ms)
         self.ends_ms = self.renew_at_ms = sent_ms
         self.lost_reason: str | None = None
+        self._refusal: str | None = None
         self._reported: LeaseState = "held"
         self._extend(Renewal(ttl_ms if expires_in_ms is None else expires_in_ms, sent_ms))
 
@@ -120,6 +121,7 @@ class Lease:
     def renewed(self, renewal: Renewal, now_ms: int) -> None:
         """Extend the lease, unless it was lost before the response arrived."""
         if self.state(now_ms) != "lost":
+            self._refusal = None
             self._extend(renewal)
 
     def _extend(self, renewal: Renewal) -> None:
@@ -128,8 +130,9 @@ class Lease:
         self.ends_ms = max(self.ends_ms, renewal.sent_ms + expires_in_ms)
         self.renew_at_ms = max(self.renew_at_ms, renewal.sent_ms + self.interval_ms)
 
-    def renewal_failed(self, now_ms: int) -> None:
-        """Schedule the next attempt soon."""
+    def renewal_failed(self, now_ms: int, refusal: str | None = None) -> None:
+        """Schedule the next attempt soon. `refusal` is the reason that the cluster gave."""
+        self._refusal = refusal or self._refusal
         self.renew_at_ms = now_ms + max(20, self.interval_ms // 8)
 
     def lose(self, reason: str) -> None:
@@ -139,4 +142,5 @@ class Lease:
 
     def why_lost(self) -> str:
         """Return the reason for error messages."""
-        return self.lost_reason or f"it was not renewed for {roughly(self.ttl_ms - self.margin_ms)}"
+        late = f"it was not renewed for {roughly(self.ttl_ms - self.margin_ms)}"
+        return self.lost_reason or (f"{late}: {self._refusal}" if self._refusal else late)

@@ -332,7 +332,7 @@ class LeaseRenewer:
                 self.was_refused = True
                 lease.lose(error.detail)
             else:
-                lease.renewal_failed(self.clock())
+                lease.renewal_failed(self.clock(), error.detail)
         except ClientClosed as error:
             lease.lose(str(error))
         except CoterieError:
@@ -410,14 +410,23 @@ class CancelScope:
         if asyncio.current_task() is not self._task:
             self.cancel(self._loss())
 
-    def cancel(self, error: LockLost) -> None:
-        """Cancel the task once, and raise the error at the end of the scope."""
+    def cancel(self, error: LockLost, *, may_wait: bool = False) -> None:
+        """Cancel the task once, and raise the error at the end of the scope.
+
+        Args:
+            may_wait: do not interrupt the clean-up after another scope has cancelled the task.
+        """
         if self._error is not None or self._task is None:
             return
         self._error = error
-        if asyncio.current_task() is not self._task:
+        is_stopping = may_wait and any(scope._has_cancelled for scope in _ENTERED[self._task])
+        if asyncio.current_task() is not self._task and not is_stopping:
+            self._cancel_task()
+
+    def _cancel_task(self) -> None:
+        if self._task is not None and self._error is not None and not self._has_cancelled:
             self._has_cancelled = True
-            self._task.cancel(error.detail)
+            self._task.cancel(self._error.detail)
 
     def disarm(self) -> None:
         """Do not cancel the task any more, because it does not use the lease any more."""
@@ -441,6 +450,9 @@ class CancelScope:
             return
         if self._has_cancelled:
             task.uncancel()
+            for scope in _ENTERED.get(task, ()):
+                if scope._error is not None:
+                    asyncio.get_running_loop().call_soon(scope._cancel_task)
         if error is None:
             raise self._error
         if isinstance(error, LockLost):
@@ -448,7 +460,8 @@ class CancelScope:
         if isinstance(error, asyncio.CancelledError):
             outer = [scope for scope in _ENTERED.get(task, ()) if scope._has_cancelled]
             # If other code has cancelled the task as well, the cancellation continues.
-            if self._has_cancelled and task.cancelling() - len(outer) <= self._cancellations:
+            is_ours = self._has_cancelled or bool(outer)
+            if is_ours and task.cancelling() - len(outer) <= self._cancellations:
                 for scope in outer:
                     asyncio.get_running_loop().call_soon(scope._cancel_again)
                 raise self._error from error

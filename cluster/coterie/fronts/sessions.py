@@ -9,6 +9,7 @@ from typing import Final
 
 from coterie.api import limits
 from coterie.api.base import Outcome, SessionExpired, SessionNotFound
+from coterie.api.revocations import Revoked
 from coterie.api.sessions import (
     CloseSession,
     KeepAliveMany,
@@ -158,8 +159,8 @@ class ConnectionSession:
             self._keeper.close(session)
 
     def has_ended(self, session: str, outcome: Outcome) -> bool:
-        """Return whether this outcome means that the session has ended."""
-        if not isinstance(outcome, (SessionExpired, SessionNotFound)):
+        """Return whether this outcome means that the session has ended, or will because it is revoked."""
+        if not isinstance(outcome, (SessionExpired, SessionNotFound, Revoked)):
             return False
         self._keeper.lost(session)
         if self.id == session:

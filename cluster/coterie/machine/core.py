@@ -341,6 +341,10 @@ class Core:
         """Remove a request whose client is gone, and its wait if no other request shares it."""
         del parked.requests[request_id]
         if not parked.requests:
+            if parked.place.has_effect:
+                # Its Idempotency-Key keeps an outcome.
+                self.wait_ended(parked)
+                return
             self._unpark(parked)
             self.requests.release_key(parked)
             self._leave(parked)

@@ -177,7 +177,7 @@ class Machine:
             self.checks.update(primitive.checks)
             self.refreshers.update(primitive.refreshers)
         self.revocations.follow_releases(self._handlers)
-        self._repeats = Repeats(core, self._handlers, self.refreshers)
+        self._repeats = Repeats(core, self._handlers, self.refreshers, self.revocations)
         self._handlers[Batch] = Batches(core, self._handlers, self.checks).carry_out
 
     @property
@@ -396,7 +396,7 @@ class Machine:
                 return KeyReused(key)
             if isinstance(answer, Outcome) and self.core.level >= 2:
                 age_ms = self.core.now_ms - self.requests.keys[key].settled_ms
-                return self._repeats.outcome(command, request_id, answer, age_ms)
+                answer = self._repeats.answer(command, request_id, answer, age_ms)
         if answer is None:
             answer = self._handlers[type(command)](command, request_id)
             if type(answer) is Parked:

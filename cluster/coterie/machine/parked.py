@@ -52,6 +52,11 @@ class QueueEntry:
         """Whether its owner gets the position back if it returns soon."""
         return True
 
+    @property
+    def has_effect(self) -> bool:
+        """Whether its requests changed something that a repeat must not change again."""
+        return False
+
     def stands(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Return (name, position) for each object.
 

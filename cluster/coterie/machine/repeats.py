@@ -7,14 +7,19 @@ a grant that has ended is refused, and remaining times have decreased.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import cast
 
 from msgspec.structs import replace
 
 from coterie.api.base import Command, GrantEnded, Outcome
 from coterie.api.batch import Batch, Batched
+from coterie.api.revocations import Revoke, RevokeStatus
+from coterie.api.sessions import RevokeSession
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
+from coterie.machine.parked import Parked
 from coterie.machine.primitive import Handler, Refresh
+from coterie.machine.revocations import Revocations
 
 
 class Repeats:
@@ -30,26 +35,30 @@ class Repeats:
         core: Core,
         handlers: Mapping[type[Command], Handler],
         refreshers: Mapping[type[Outcome], Refresh],
+        revocations: Revocations,
     ) -> None:
+        self._revocations = revocations
         self._core = core
         self._handlers = handlers
         self._refreshers = refreshers
 
-    def outcome(
+    def answer(
         self, command: Command, request_id: RequestId, first: Outcome, age_ms: int
-    ) -> Outcome:
-        """Return the outcome of a repeat.
+    ) -> Outcome | Parked:
+        """Return the outcome of a repeat. Only that of a revocation can wait.
 
         Args:
             first: the stored outcome.
             age_ms: cluster time since then.
         """
+        if type(first) is RevokeStatus and isinstance(command, Revoke | RevokeSession):
+            return self._revocations.wait(first.holders, command.wait_ms)
         if type(first) is Batched and type(command) is Batch:
             pairs = zip(command.commands, first.outcomes, strict=False)
-            return Batched(tuple(self.outcome(one, request_id, its, age_ms) for one, its in pairs))
+            answers = [self.answer(one, request_id, its, age_ms) for one, its in pairs]
+            return Batched(cast(tuple[Outcome, ...], tuple(answers)))
         if command.renews:
             renewed = self._handlers[type(command)](command, request_id)
-            assert isinstance(renewed, Outcome), "a command of a batch waits"
             self._core.settle()
             return renewed
         if grants := first.granted():

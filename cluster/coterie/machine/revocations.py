@@ -15,7 +15,7 @@ from typing import ClassVar, TypeAlias, get_args
 
 from coterie.api import limits
 from coterie.api.barriers import LeaveBarrier, RevokeMember
-from coterie.api.base import Command, Outcome, QueueFull, StaleToken
+from coterie.api.base import Command, Outcome, StaleToken
 from coterie.api.locks import ReleaseLock, ReleaseLocks, RevokeLock
 from coterie.api.revocations import (
     Holder,
@@ -27,7 +27,7 @@ from coterie.api.revocations import (
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import RevokeSession
 from coterie.api.tasks import FinishTasks, LeavePool, ReleaseTasks, RevokeTasks
-from coterie.api.tickets import ReleaseTicket, RevokeClaim
+from coterie.api.tickets import ReleaseTicket, RevokeClaim, UnlockResource
 from coterie.machine.core import REVOCATION, Core
 from coterie.machine.entry import RequestId
 from coterie.machine.parked import Parked, QueueEntry
@@ -40,6 +40,7 @@ Release: TypeAlias = (
     | ReleaseLocks
     | ReleaseSemaphore
     | ReleaseTicket
+    | UnlockResource
     | LeaveBarrier
     | ReleaseTasks
     | FinishTasks
@@ -59,6 +60,10 @@ class RevokeWait(QueueEntry):
     def keeps_position(self) -> bool:
         return False
 
+    @property
+    def has_effect(self) -> bool:
+        return True
+
 
 class _RevocationRecord(Record):
     """`owned` is the last member of `Revocation.thing`."""
@@ -73,7 +78,6 @@ class _RevocationRecord(Record):
 class _WaitRecord(Record):
     since: ClassVar[int] = 2
 
-    name: str
     arrival: int
     since_ms: int
     holders: tuple[Holder, ...]
@@ -127,32 +131,29 @@ class Revocations(Primitive):
             return TooManyGrants(kind, name, most)
         if not grants and token is not None and (held := [*primitive.revocable(name)]):
             return StaleToken(name, token, held[-1].token, kind)
-        if grants and command.wait_ms and not command.force and core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
         for grant in grants:
             core.revoke(grant, command.reason, force=command.force)
-        return self._wait(name, grants, command.wait_ms)
+        return self.wait(
+            tuple(Holder(one.session.id, one.token) for one in grants), command.wait_ms
+        )
 
     def revoke_session(self, command: RevokeSession, _: RequestId) -> Outcome | Parked:
         """Revoke a whole session; with `force`, close it."""
         core, session = self._core, self._core.sessions.get(command.session)
         if session is None:
             return core.gone(command.session)
-        if command.wait_ms and core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
         grant = Grant(session, ("session", session.id, ""), session.token)
         core.revoke(grant, command.reason)
         if command.force:
             core.end(session, "closed")
-        return self._wait(session.id, [grant], command.wait_ms)
+        return self.wait((Holder(session.id, session.token),), command.wait_ms)
 
-    def _wait(self, name: str, grants: list[Grant], wait_ms: int) -> Outcome | Parked:
-        core = self._core
-        holders = tuple(Holder(grant.session.id, grant.token) for grant in grants)
-        status = self._status(holders)
-        if status.ended or not wait_ms:
+    def wait(self, holders: tuple[Holder, ...], wait_ms: int) -> Outcome | Parked:
+        """Return the status of revoked grants, or let the request wait until they have ended."""
+        core, status = self._core, self._status(holders)
+        if status.ended or not wait_ms or core.is_full:
             return status
-        wait = RevokeWait(name, None, core.next_arrival(), core.now_ms, holders)
+        wait = RevokeWait(REVOCATION, None, core.next_arrival(), core.now_ms, holders)
         self._add(wait)
         return core.park(wait, wait_ms)
 
@@ -169,8 +170,8 @@ class Revocations(Primitive):
 
     def _is_in_use(self, session: Session, revocation: Revocation) -> bool:
         grant, thing = revocation
-        if grant.kind == "session":
-            return True
+        if grant.kind == "session" or grant.force:
+            return not grant.force
         return self._core.primitives[grant.kind].is_in_use(session, thing, grant.token)
 
     # The interface of primitives.
@@ -248,7 +249,7 @@ class Revocations(Primitive):
     def _load_waits(self, records: Iterable[_WaitRecord], restoring: Restoring) -> None:
         for record in records:
             must(any(self._remaining(record.holders)), "a request waits for a grant that has ended")
-            wait = RevokeWait(record.name, None, record.arrival, record.since_ms, record.holders)
+            wait = RevokeWait(REVOCATION, None, record.arrival, record.since_ms, record.holders)
             self._add(wait)
             restoring.stand(wait)
 
@@ -260,7 +261,7 @@ def _tokens_in(command: Release, revoked: dict[int, Revocation]) -> list[int | N
             return [token for _, token in pairs]
         case LeavePool(pool=name):
             wanted = RevokeTasks.kind, name
-        case ReleaseTicket(name=name, token=None):
+        case ReleaseTicket(name=name, token=None) | UnlockResource(name=name):
             wanted = RevokeClaim.kind, name
         case _:
             return [command.token]

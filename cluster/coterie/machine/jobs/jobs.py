@@ -58,6 +58,7 @@ from coterie.api.jobs import (
     TubePaused,
     TubePurged,
 )
+from coterie.api.revocations import Revoked
 from coterie.machine.core import Core
 from coterie.machine.entry import RequestId
 from coterie.machine.events import Event
@@ -241,6 +242,8 @@ class Jobs(Primitive):
         job = self.store.jobs[command.job]
         hold, now_ms = job.hold, self._core.now_ms
         assert hold is not None
+        if isinstance(worker := self._worker(hold.session), Revoked):
+            return worker
         hold.deadline_ms = max(hold.deadline_ms, now_ms + job.ttr_ms)
         return Touched(job.id, job.tube.name, hold.deadline_ms - now_ms)
 
@@ -432,6 +435,8 @@ class Jobs(Primitive):
         session = self._core.sessions.get(session_id)
         if session is None:
             return self._core.gone(session_id)
+        if session.token in (session.revoked or ()):
+            return self._core.refusal_to_renew(session)
         return self._core.no_room(session) or session
 
     def _would_refuse_to_put(self, command: PutJob) -> Refusal | None:

@@ -209,6 +209,10 @@ class Locks(Primitive):
         for token, grant in () if lock is None else lock.holders.items():
             yield Grant(self._core.holder(grant.session), (KIND, name, ""), token)
 
+    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+        """Return whether a session holds a revoked lock, perhaps with the token of an upgrade."""
+        return session.owned.get(thing) in (session.revoked or ())
+
     def leave(self, place: LockEntry) -> None:
         """Remove an entry from its queue, or from all its queues."""
         if isinstance(place, MultiLockWait):

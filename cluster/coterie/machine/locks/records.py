@@ -16,6 +16,7 @@ from coterie.machine.events import Event
 from coterie.machine.locks.history import GrantHistory, Row
 from coterie.machine.names import Names
 from coterie.machine.parked import QueueEntry, put_in_order
+from coterie.machine.primitive import Grant
 from coterie.machine.sessions import Session
 
 KIND = "lock"
@@ -161,6 +162,9 @@ class LockTable:
         granted = self.grant(lock, session, lock.name, False, note)
         # The client relies on the shared grant, so a cancel must not release the lock.
         self._core.granted_again(granted.token)
+        if session.revoked and token in session.revoked:
+            revoked, thing = session.revoked[token]
+            self._core.revoke(Grant(session, thing, granted.token), revoked.reason)
         return granted
 
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:

@@ -206,10 +206,13 @@ class Tickets(TicketdStore):
         self._emit("lost", resource, held, session.id, token)
 
     def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the claims of a resource."""
+        """Iterate over the claims of a resource; if it is a lock of ticketd, over its grant."""
         resource = self.resources.get(name)
-        if resource is not None:
-            yield from (self._grant_of(resource, ticket) for ticket in resource.claimed.values())
+        if resource is None:
+            return
+        yield from (self._grant_of(resource, ticket) for ticket in resource.claimed.values())
+        if resource.is_lock and (lock := resource.tickets.get(name)) and not lock.is_orphan:
+            yield Grant(self._session(lock.issuer), owned(resource, ISSUED, lock), lock.token, name)
 
     def leave(self, place: ClaimQueueEntry) -> None:
         """Remove a claim from the queue. It did not block others."""
