@@ -104,6 +104,12 @@ soak: $(READY) toxiproxy ## the same for hours, seed after seed; failing histori
 zoo: $(READY) toxiproxy ## planted bugs, each to be found by the check that it names (ARGS="--only …")
 	@PYTHONPATH=jepsen-style $(BIN)/python -m jepsen.zoo --jobs 2 $(ARGS)
 
+MUTANTS ?= 200
+
+.PHONY: mutants
+mutants: $(VENV)/.mutants ## random changes of one line, each to be found by a short test (MUTANTS=200 SEED=1)
+	@$(BIN)/python -u -m tests.mutants --count $(MUTANTS) --seed $(SEED) $(ARGS)
+
 .PHONY: stock
 stock: $(READY) toxiproxy ## stock PySyncObj under the same faults and checks
 	@PYTHONPATH=jepsen-style $(BIN)/python -m jepsen.stock $(ARGS)
@@ -162,6 +168,7 @@ lock: ## write the lock files anew from pyproject.toml (needs uv; ARGS=--upgrade
 		--output-file requirements.lock
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --group dev --constraint requirements-build.lock \
 		--constraint requirements.lock --output-file requirements-dev.lock
+	$(LOCK) $(ARGS) --group mutants --constraint requirements-dev.lock --output-file tests/mutants.lock
 
 .PHONY: clean
 clean: ## remove the environment, built tools, data of `make run` and every cache
@@ -208,4 +215,8 @@ $(READY): $(RUNTIME) requirements-dev.lock tests/oldest-pip.lock
 	@$(INSTALL) && \
 	"$$@" --require-hashes --no-build-isolation --requirement requirements-dev.lock && \
 	"$$@" --require-hashes --target $(VENV)/oldest-pip --requirement tests/oldest-pip.lock
+	@touch $@
+
+$(VENV)/.mutants: $(READY) tests/mutants.lock
+	@$(INSTALL) && "$$@" --require-hashes --requirement tests/mutants.lock
 	@touch $@
