@@ -274,6 +274,13 @@ async def test_a_team_has_a_namespace_with_a_quota(make_api: MakeApi) -> None:
         assert (refused.status, refused.body["field"]) == (400, "objects")
 
 
+async def test_each_right_of_a_role_needs_a_known_kind(make_api: MakeApi) -> None:
+    _, root = await guarded(make_api)
+    got = await root.call("PUT /v1/roles/ops", {"rights": ["read */a", "use lock/a"]})
+    assert (got.status, got.body["field"]) == (400, "rights[1]")
+    assert f'"lock" is unknown; use * or one of: {", ".join(KINDS)}' in got.body["detail"]
+
+
 async def test_changes_take_effect_immediately(make_api: MakeApi) -> None:
     """Roles, deleted tokens, and expired ones."""
     _, root = await guarded(make_api)

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
 import pytest
 
+from coterie.gateway.metric_values import storage_metrics
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.solo_node import SoloNode
 
 
 async def test_a_node_without_a_leader_is_live(api: Api) -> None:
@@ -49,6 +56,29 @@ async def test_metrics_count_requests_by_route_and_status(make_api: MakeApi) -> 
     assert "coterie_raft_is_leader 1.0" in page
     assert "coterie_http_connections 1.0" in page
     assert "orders" not in page
+
+
+async def test_metrics_of_the_disk_follow_its_files(
+    solo: Callable[[], SoloNode], tmp_path: Path
+) -> None:
+    node, folder = solo(), tmp_path / "data"
+    engine = node.node.engine
+
+    def values() -> dict[str, float]:
+        return {each.name: each.value for each in storage_metrics(engine, folder)}
+
+    assert values()["coterie_log_bytes"] == engine.journal.size_bytes > 0
+    assert values()["coterie_disk_free_bytes"] > 0
+    assert "coterie_snapshot_bytes" not in values()
+    engine.forceLogCompaction()
+    node.advance(1_000)
+    (snapshot,) = folder.glob("*.snap")
+    assert values()["coterie_snapshot_bytes"] == snapshot.stat().st_size
+    for hours_ago, shown in ((2, 2), (-2, 0)):
+        os.utime(snapshot, (0, time.time() - hours_ago * 3_600))
+        assert values()["coterie_snapshot_age_seconds"] // 3_600 == shown
+    snapshot.unlink()
+    assert values().keys() == {"coterie_elections_started"}
 
 
 async def test_metrics_are_cached_for_a_second(make_api: MakeApi) -> None:

@@ -41,6 +41,11 @@ def test_pyjwt_accepts_a_pass() -> None:
         jwt.decode(text, OTHER, algorithms=["HS256"])
 
 
+def test_a_part_may_end_with_any_character() -> None:
+    for data in (bytes([0, 0, last]) for last in range(64)):
+        assert sign(data, KEY).split(".")[1] == part(data)
+
+
 def test_the_same_place_has_the_same_pass() -> None:
     first, second = (Passes([KEY]).sign(claims("r", 1, 2, 3_000)) for _ in range(2))
     assert first == second

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
@@ -152,6 +153,19 @@ def test_a_schedule_that_this_node_cannot_read_stops_nothing_else(make: Make) ->
     info = nodes["a"].machine.tasks.task_view("p", "s", 0)
     assert isinstance(info, TaskView)
     assert info.next_slot_ms is None
+
+
+def test_a_slot_that_cannot_be_computed_is_not_tried_in_every_round(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = make()
+    nodes.elect("a")
+    answer = Mock(wraps=schedules.answer)
+    monkeypatch.setattr(schedules, "answer", answer)
+    put(nodes, "a", Schedule(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0))
+    nodes.run(5.0)
+    assert answer.call_count == 1
+    nodes.until(lambda: answer.call_count == 2)
 
 
 def test_many_schedules_at_once_are_all_answered(make: Make) -> None:

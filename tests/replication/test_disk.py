@@ -138,8 +138,10 @@ def test_two_processes_never_share_a_directory(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, "-c", script, str(tmp_path)]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert f"used by process {os.getpid()}" in said
-    with pytest.raises(DiskLocked):
-        OsDisk(tmp_path)
+    for content, holder in ((b"", "unknown"), (b"\xff", "\ufffd")):
+        (tmp_path / "lock").write_bytes(content)
+        with pytest.raises(DiskLocked, match=f"used by process {holder};"):
+            OsDisk(tmp_path)
     disk.close()
     assert not subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
