@@ -28,6 +28,7 @@ from coterie.errors import Indefinite, LockLost
 from coterie.testing import VirtualCluster
 from coterie.testing.served_node import running_node
 from tests.client.small_server import Gate, SmallServer, problem
+from tests.polling import until
 
 HURRIED = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 
@@ -632,6 +633,25 @@ async def test_a_local_lock_may_be_taken_although_it_is_unlocked() -> None:
     assert await waiting
 
 
+async def test_a_session_whose_opening_is_cancelled_is_closed(
+    server: SmallServer, client: Client
+) -> None:
+    proceed = asyncio.Event()
+
+    async def gate(_path: str) -> None:
+        await proceed.wait()
+
+    server.gate = gate
+    opening = asyncio.create_task(client.session().open())
+    await server.until_seen("POST", "/v1/sessions")
+    opening.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
+    proceed.set()
+    await server.until_seen("DELETE", "")
+    await until(lambda: not server.sessions)
+
+
 async def test_a_session_keeps_no_local_locks(server: SmallServer, client: Client) -> None:
     """It may hold a lock for each order as long as the program runs."""
     async with client.session() as session:
@@ -808,7 +828,9 @@ async def test_an_offer_is_lost_while_another_session_issues_the_ticket(
             assert (claim.data, claim.issuer, offer.state) == ("old", first.id, "held")
 
 
-async def test_units_are_lost_if_an_operator_releases_some() -> None:
+async def test_units_are_lost_if_an_operator_releases_some(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """Another client may hold them. The rest is released when the holder has stopped."""
     async with (
         running_node() as place,
@@ -828,8 +850,9 @@ async def test_units_are_lost_if_an_operator_releases_some() -> None:
                 await client.call(Request("POST", path, body, key=new_key()))
                 await asyncio.Event().wait()
 
-        with pytest.raises(LockLost, match="some of its units"):
+        with pytest.raises(LockLost, match="some of its units") as lost:
             await asyncio.wait_for(work(), 30)
+        assert caplog.messages.count(str(lost.value)) == 1
         async with session.semaphore("s", units=3, wait="30s"):
             assert session.state == "held"
 

@@ -87,6 +87,13 @@ async def test_invalid_items_close_the_channel(api: Api, protocol: str, items: l
     assert not server_side(api)
 
 
+async def test_the_node_closes_the_connection_after_its_close_frame(api: Api) -> None:
+    """It does not wait for a client that never responds."""
+    channel = await ChannelClient.open(api)
+    await channel.send([0, "GET /livez"])
+    await until(lambda: channel.socket._conn.transport is None)
+
+
 async def test_handshakes(api: Api) -> None:
     assert (await api.get("/v1/channel")).body["field"] == "Upgrade"
     rebound = {"Origin": "http://evil.example", "Host": "evil.example"}

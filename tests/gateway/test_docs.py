@@ -84,3 +84,9 @@ async def test_the_page_supports_dark_mode(api: Api) -> None:
     (style,) = (await read(api)).styles
     assert "color-scheme: light dark" in style
     assert "prefers-color-scheme: dark" in style
+
+
+async def test_types_show_their_values_and_limits(api: Api) -> None:
+    text = "".join((await read(api)).text)
+    for words in ('"exclusive" or "shared"', "string, length ≤ ", "integer, ≥ 0, ≤ ", "list of "):
+        assert words in text

@@ -82,6 +82,23 @@ async def test_explain_a_shared_lock(api: Api) -> None:
     assert want["advice"].endswith("a shared request is granted now")
 
 
+async def test_the_advice_counts_holders_and_waiters(api: Api) -> None:
+    ann, *others = [await api.open() for _ in range(5)]
+    asking = await api.open()
+
+    async def advice() -> str:
+        (want,) = (await api.get(f"/v1/explain?session={asking}&want=/locks/a")).body["wants"]
+        return str(want["advice"]).removeprefix(f'to get lock "a": session {ann} ').split(";")[0]
+
+    for holder, more in ((ann, ""), (others[0], "and 1 more "), (others[1], "and 2 more ")):
+        await api.acquire("a", holder, mode="shared")
+        assert await advice() == f"{more}must release it or end"
+    for count, waiters in ((1, "1 earlier waiter"), (2, "2 earlier waiters")):
+        api.start(api.acquire("a", others[1 + count], wait="30s"))
+        await api.until_queued("a", count)
+        assert (await advice()).endswith(f" end, and {waiters} must be served or leave")
+
+
 async def test_explain_an_object_with_enough_free_units(api: Api) -> None:
     """Other holders do not matter if enough units are free."""
     ann, bob = await api.open(), await api.open()
@@ -144,6 +161,16 @@ async def test_invalid_parameters_are_refused(api: Api, query: str, field: str) 
     """The problem names the invalid field."""
     got = await api.get(f"/v1/explain{query}")
     assert (got.status, got.body["field"]) == (400, field)
+
+
+async def test_the_refusal_of_a_path_lists_those_that_are_valid(api: Api) -> None:
+    ann = await api.open()
+    detail = (await api.get(f"/v1/explain?session={ann}&want=x")).body["detail"]
+    paths = detail.partition("use one of ")[2].split(", ")
+    assert "/locks/…" in paths
+    for path in paths:
+        got = await api.get(f"/v1/explain?session={ann}&want={path.replace('…', 'a')}")
+        assert got.status == 200, path
 
 
 async def test_an_ended_session_is_refused(api: Api) -> None:

@@ -8,8 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from coterie.gateway.metric_values import storage_metrics
+from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
 
@@ -56,6 +58,19 @@ async def test_metrics_count_requests_by_route_and_status(make_api: MakeApi) -> 
     assert "coterie_raft_is_leader 1.0" in page
     assert "coterie_http_connections 1.0" in page
     assert "orders" not in page
+
+
+@pytest.mark.parametrize(("took_s", "logged_ms"), [(0.75, []), (1.0, [1_000])])
+async def test_the_duration_of_a_request_is_counted_and_logged_if_it_is_slow(
+    make_api: MakeApi, took_s: float, logged_ms: list[int]
+) -> None:
+    node = LocalNode()
+    api = await make_api(node, clock=lambda: 100.0 + took_s * len(node.taken))
+    with capture_logs() as logs:
+        await api.open()
+    assert [one["ms"] for one in logs if one["event"] == "slow request"] == logged_ms
+    total = 'coterie_http_request_seconds_sum{method="POST",route="/v1/sessions"}'
+    assert f"{total} {took_s}\n" in (await api.get("/metrics")).body
 
 
 async def test_metrics_of_the_disk_follow_its_files(

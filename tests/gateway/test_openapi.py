@@ -125,6 +125,23 @@ def test_operations_are_complete(document: Any) -> None:
     assert session["required"]
 
 
+def test_the_code_of_a_problem_selects_its_schema(document: Any) -> None:
+    acquire = document["paths"]["/v1/locks/{name}/acquire"]["post"]
+    schema = acquire["responses"]["409"]["content"][PROBLEM_JSON]["schema"]
+    field, mapping = schema["discriminator"]["propertyName"], schema["discriminator"]["mapping"]
+    assert "lock_held" in mapping
+    assert schema["oneOf"] == [{"$ref": reference} for reference in mapping.values()]
+    for code, reference in mapping.items():
+        problem = document["components"]["schemas"][reference.rpartition("/")[2]]
+        assert problem["allOf"][-1]["properties"][field]["const"] == code
+
+
+def test_only_optional_payloads_are_described_as_null(document: Any) -> None:
+    schemas = document["components"]["schemas"]
+    assert "or null" in schemas["AssignedTask"]["properties"]["data"]["description"]
+    assert "or null" not in schemas["JobView"]["properties"]["body"]["description"]
+
+
 def test_generated_clients_compile(document: Any) -> None:
     """Generators for Java and Go need one type per scalar, and explicit additionalProperties."""
 

@@ -134,6 +134,7 @@ def test_the_content_type_can_have_a_charset() -> None:
         ("application/cbor", None, True),
         ("application/cbor;q=0.5, application/json", None, False),
         ("application/json;q=0.1, application/cbor", None, True),
+        ("application/json, application/cbor;q=1", None, True),
         ("application/cbor;q=0, */*", None, False),
         ("text/html, */*;q=0.8", "application/cbor", True),
         ("text/html", "application/cbor", False),

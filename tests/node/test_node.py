@@ -1250,7 +1250,7 @@ def test_a_transfer_without_a_candidate_is_refused(make: Make) -> None:
     done = Ask("b")
     nodes["b"].transfer("c", done.take)
     nodes.until(lambda: done.is_over)
-    assert (done.error.code, done.error.retryable) == ("no_candidate", True)
+    assert (done.error.status, done.error.code, done.error.retryable) == (409, "no_candidate", True)
     assert nodes.leader == "a"
 
 
@@ -1293,6 +1293,7 @@ def test_the_status_lists_all_members_and_their_reachability(make: Make) -> None
         ("c", "follower", True, "http://c"),
     ]
     assert len({n.digest for n in status.nodes}) == 1
+    assert {(n.applied, n.lag) for n in status.nodes} == {(status.commit, 0)}
     assert (status.ready, status.why_not_ready) == (True, None)
     nodes.crash("c")
     nodes.run(2.0)
@@ -1439,11 +1440,10 @@ def test_leadership_and_snapshots_are_logged(make: Make, caplog: pytest.LogCaptu
     work(nodes, "a")
     nodes.heal()
     nodes.until(nodes.is_level)
-    assert [
-        (one.message, one.index > 20) for one in caplog.records if "installed" in one.message
-    ] == [  # type: ignore[attr-defined]
-        ("snapshot installed", True)
-    ]
+    (installed,) = (vars(one) for one in caplog.records if one.message == "snapshot installed")
+    assert (installed["index"] > 20, installed["term"]) == (True, nodes["a"].engine.term)
+    assert installed["bytes"] > 0
+    assert 0 <= installed["ms"] < 10_000
     assert any(one.message == "snapshot written" for one in caplog.records)
     caplog.clear()
     nodes.isolate("a")
@@ -1701,3 +1701,34 @@ def test_a_node_is_removed_although_the_response_was_lost(make: Make) -> None:
     nodes["b"].change_members(MembersRequest(2, "remove", "d"), unknown.take)
     nodes.until(lambda: unknown.is_over)
     assert 'unknown node "d"' in str(unknown.replies[0].error)
+
+
+@pytest.mark.parametrize("asked", ["a", "b"])
+def test_a_leader_hands_over_before_it_is_demoted(make: Make, asked: str) -> None:
+    """A repeated request changes nothing."""
+    nodes = make()
+    nodes.elect("a")
+    for _ in range(2):
+        done = Ask(asked)
+        nodes[asked].change_members(MembersRequest(1, "demote", "a"), done.take)
+        nodes.answer(done)
+        nodes.until(nodes.is_level)
+        assert nodes.leader != "a"
+        assert [one.member for one in nodes["c"].status().nodes] == ["learner", "voter", "voter"]
+
+
+def test_a_leader_without_a_majority_does_not_confirm_the_members(make: Make) -> None:
+    """The request changes nothing in its view, but the next leader may have demoted the node."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.isolate("a")
+    done = Ask("a")
+    nodes["a"].change_members(MembersRequest(1, "promote", "b"), done.take)
+    nodes.until(lambda: done.is_over, within=30)
+    assert done.error.retryable
+
+
+def test_an_empty_node_refuses_commands(make: Make) -> None:
+    nodes = make(empty=True)
+    with pytest.raises(errors.NotReady, match="run coterie init"):
+        nodes.submit("a", OpenSession("x", 60_000))

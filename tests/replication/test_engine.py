@@ -149,6 +149,19 @@ def test_a_vote_survives_power_loss_and_is_not_given_twice(make: Make) -> None:
     assert [p.target for p in group.sent_by("b", VoteResponse)] == ["a"]
 
 
+@pytest.mark.parametrize(("last_index", "voted_for"), [(8, None), (9, "a")])
+def test_a_candidate_needs_the_entry_that_a_peer_knows_to_be_committed(
+    make: Make, last_index: int, voted_for: str | None
+) -> None:
+    """Although the voter does not have it."""
+    group = make()
+    alone(group)
+    group.engine("b").committed = 4, 9
+    group.inject("a", "b", VoteRequest(term=5, last_index=last_index, last_term=4, handover=False))
+    group.step()
+    assert group.engine("b").voted_for == voted_for
+
+
 def test_a_vote_that_cannot_be_written_is_not_given(make: Make) -> None:
     """A failed sync ends the round, and no message was sent."""
     group = make()

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
 
+from coterie.replication import journal as records
 from coterie.replication.disk import Disk, DiskFailed, OsDisk
 from coterie.replication.journal import Entry, Journal, JournalCorrupt, JournalMisuse
 from tests.simulation.disk import SimDisk, Stopped
@@ -581,6 +582,44 @@ def test_a_refusal_has_file_offset_reason_and_remedy() -> None:
     assert "a record has a wrong checksum" in error.reason
     assert FIRST in str(error)
     assert "replace this node" in str(error)
+
+
+def entry_record(index: int, term: int) -> bytes:
+    return records._ENTRY.pack(records._KIND_ENTRY, index, term)
+
+
+def number_record(kind: int, number: int) -> bytes:
+    return records._INDEX.pack(kind, number)
+
+
+@pytest.mark.parametrize(
+    ("record", "reason"),
+    [
+        (entry_record(5, 2), "entry 5 follows entry 3"),
+        (entry_record(4, 1), "entry 4: term 1 after term 2"),
+        (entry_record(4, 3), "the log ends in term 3, but the stored term is 2"),
+        (entry_record(4, 2)[:-1], "a record of kind 3 has the wrong length"),
+        (number_record(records._KIND_HARD_STATE, 1), "term 1 after term 2"),
+        (number_record(records._KIND_HARD_STATE, 2) + b"\x01\xff", "a vote is not UTF-8"),
+        (number_record(records._KIND_FLOOR, 4), "floor 4 is after the last entry, 3"),
+        (number_record(records._KIND_CUT_FROM, 1), "cut from entry 1, floor 0, last 3"),
+        (number_record(records._KIND_CUT_FROM, 4), "cut from entry 4, floor 0, last 3"),
+        (number_record(records._KIND_FIRST_KEPT, 1), "first kept entry 1 of 1 to 3"),
+        (number_record(records._KIND_FIRST_KEPT, 4), "first kept entry 4 of 1 to 3"),
+        (b"\x63", "unknown kind of record: 99"),
+    ],
+)
+def test_an_impossible_record_with_a_valid_checksum_is_refused(record: bytes, reason: str) -> None:
+    """A bug, or faulty memory, may have written it."""
+    disk = SimDisk(random.Random(0))
+    journal = Journal.open(disk, reserve=False)
+    fill(journal, 1, 3, term=2)
+    journal._emit(record)
+    journal.sync()
+    with pytest.raises(JournalCorrupt) as caught:
+        Journal.open(disk)
+    assert (caught.value.file, caught.value.reason) == (FIRST, reason)
+    assert 0 < caught.value.offset <= disk.size(FIRST)
 
 
 def test_a_newer_format_is_refused() -> None:
