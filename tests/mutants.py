@@ -258,7 +258,10 @@ def first_failure(mutant: Mutant | None, tests: list[Test]) -> Test | None:
 
 
 def select(mutant: Mutant, tests: list[Test], seconds: float) -> list[Test]:
-    """Return the tests that execute the statement: first those of its module, fastest first."""
+    """Return the tests that execute the statement: first those of its module, fastest first.
+
+    The other tests of its module follow, because they may use a cached result of the statement.
+    """
     file = mutant.name.partition(":")[0]
     in_file = [test for test in tests if file in test.lines]
     found = [test for test in in_file if not test.lines[file].isdisjoint(mutant.lines)]
@@ -267,7 +270,8 @@ def select(mutant: Mutant, tests: list[Test], seconds: float) -> list[Test]:
     own = f"tests/{file.partition('/')[0]}/test_{mutant.path.name}"
     found.sort(key=lambda test: (not test.name.startswith(own), test.seconds))
     totals = itertools.accumulate(test.seconds for test in found)
-    return found[: 1 + sum(total < seconds for total in totals)]
+    found = found[: 1 + sum(total < seconds for total in totals)]
+    return found + [test for test in tests if test.name.startswith(own) and test not in found]
 
 
 def killer(mutant: Mutant, tests: list[Test]) -> Test | None:
