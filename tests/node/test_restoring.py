@@ -41,7 +41,13 @@ def restore(backup: bytes, *, now_ms: int = NOW_MS, **options: Any) -> FirstStat
     upload = Upload("a")
     for offset in sorted([*range(0, len(backup), 100)] * 2):
         upload.append("a", offset, backup[offset : offset + 100])
-    return first_state(upload, RestoreOptions("a", **options), now_ms=now_ms, level=levels.LEVEL)
+    return first_state(
+        upload,
+        RestoreOptions("a", **options),
+        now_ms=now_ms,
+        level=levels.LEVEL,
+        newest=levels.LEVEL,
+    )
 
 
 def busy() -> tuple[Drive, str, str]:

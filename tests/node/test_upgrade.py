@@ -11,14 +11,18 @@ from coterie.api.base import Command
 from coterie.api.levels import LevelNotSupported, RaiseLevel
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.api.sessions import KeepAlive
+from coterie.api.sessions import KeepAlive, OpenSession
+from coterie.machine.machine import Machine
 from coterie.node import digests
+from coterie.node.restoring import RestoreOptions
 from coterie.replication.admission import PeerRefusal, Reason
 from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
 from coterie.wire.frames import Status
+from tests.machine.drive import Drive
 from tests.next_version import next_version
 from tests.node.nodes import Ask, Make, Nodes, nodes_by_hand
+from tests.simulation.operators import backup_of
 
 NEW = ReleaseSemaphore("1-s", "pool", 7, 2)
 """A command with a field of level 2."""
@@ -187,6 +191,22 @@ def test_a_cluster_with_an_earlier_founder_is_upgraded_like_any_other(make: Make
     nodes.run(10.0)
     assert nodes["a"].status().level == 1
     nodes.answer(finish(nodes))
+    assert nodes["a"].status().level == 2
+
+
+def test_the_founder_of_a_restored_cluster_survives_the_upgrade_of_its_peer(make: Make) -> None:
+    """It reads level 2 without a restart, although the backup had to suit the earlier version."""
+    nodes = make(newest={"a": 2, "b": 2, "c": 1}, empty=True)
+    drive = Drive(Machine(1))
+    drive.one(OpenSession("s", 60_000))
+    nodes["a"].receive_backup("b", 0, backup_of(drive.machine))
+    ask = Ask("a")
+    nodes["a"].init(RestoreOptions("b"), ask.take)
+    nodes.answer(ask)
+    nodes.elect("b")
+    restart(nodes, "c", 2)
+    nodes.answer(finish(nodes, "b"))
+    nodes.until(nodes.is_level)
     assert nodes["a"].status().level == 2
 
 

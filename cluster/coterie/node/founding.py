@@ -222,7 +222,12 @@ class Founding:
             # Tokens follow the time, so a slow clock must not decide.
             now_ms = max([self._wall_ms(), *(one.wall_ms for one in responses.values())])
             prepare = partial(
-                first_state, self._upload, attempt.restore, now_ms=now_ms, level=level
+                first_state,
+                self._upload,
+                attempt.restore,
+                now_ms=now_ms,
+                level=level,
+                newest=settings.newest_level,
             )
             attempt.preparing = self._background(prepare)
             return

@@ -131,9 +131,13 @@ def raised_index(last: int, now_ms: int) -> int:
     return index if index > last else last + _RAISE_WITHOUT_CLOCK
 
 
-def first_state(upload: Upload, options: RestoreOptions, *, now_ms: int, level: int) -> FirstState:
+def first_state(
+    upload: Upload, options: RestoreOptions, *, now_ms: int, level: int, newest: int
+) -> FirstState:
     """Return the state with which a restored cluster begins. This may run in a thread.
 
+    Args:
+        level, newest: the newest feature levels that all founders read, and that this node reads.
     Raises:
         Refused: see `Upload.load`; or the operator has not decided about the access tokens.
     """
@@ -146,7 +150,7 @@ def first_state(upload: Upload, options: RestoreOptions, *, now_ms: int, level: 
     head = SnapshotHead(machine.index, term, level=machine.level)
     chunks = list(snapshot.encode(machine.dump()))
     # Loaded again, so that this node begins exactly like the others.
-    return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), level))
+    return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), newest))
 
 
 def _lead_ms(machine: Machine, backup_ms: int) -> int:
