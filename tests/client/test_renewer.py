@@ -67,6 +67,16 @@ async def test_a_lease_is_renewed_when_it_is_due() -> None:
     kept.renewer.stop()
 
 
+async def test_only_a_running_renewer_joins_the_renewal_of_another_one() -> None:
+    """A paused one releases its object, and a stopped one must let its lease end."""
+    renewer = RenewerSetup(renewed).renewer
+    assert (renewer.is_due_within(1_999), renewer.is_due_within(2_000)) == (False, True)
+    with renewer.paused():
+        assert not renewer.is_due_within(2_000)
+    renewer.stop()
+    assert not renewer.is_due_within(2_000)
+
+
 async def test_failed_renewals_lead_to_grace_and_loss() -> None:
     """Before the end of the lease."""
     kept = RenewerSetup(silent)

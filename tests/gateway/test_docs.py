@@ -58,7 +58,14 @@ async def test_the_page_has_every_route_with_parameters_codes_and_examples(api: 
         assert route.path in text
         assert route.summary.replace("`", "") in text
     assert all(link == "/openapi.json" or (link or "")[1:] in ids for link in links)
-    for word in ("lock_held", "Idempotency-Key", "curl -s", '{"ttl":"60s"}', "409 Conflict"):
+    for word in (
+        "lock_held",
+        "Idempotency-Key",
+        "curl -s",
+        '{"ttl":"60s"}',
+        "409 Conflict",
+        "-H 'Authorization: Bearer ",
+    ):
         assert word in text
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -94,6 +95,15 @@ async def test_metrics_of_the_disk_follow_its_files(
         assert values()["coterie_snapshot_age_seconds"] // 3_600 == shown
     snapshot.unlink()
     assert values().keys() == {"coterie_elections_started"}
+
+
+async def test_metrics_have_their_documented_names(api: Api) -> None:
+    reference = (Path(__file__).parents[2] / "docs/pages/reference/metrics.md").read_text("utf-8")
+    names = re.findall(
+        r"(?mi)^# TYPE (coterie_\w+)(?<!_created) ", (await api.get("/metrics")).body
+    )
+    assert names
+    assert [name for name in names if f"`{name}`" not in reference] == []
 
 
 async def test_metrics_are_cached_for_a_second(make_api: MakeApi) -> None:

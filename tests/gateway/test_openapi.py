@@ -125,6 +125,13 @@ def test_operations_are_complete(document: Any) -> None:
     assert session["required"]
 
 
+def test_header_fields_of_examples_are_parameters(document: Any) -> None:
+    for method, path, operation in operations(document):
+        named = {one["name"] for one in operation.get("parameters", ()) if one["in"] == "header"}
+        for example in operation["x-examples"]:
+            assert example.get("headers", {}).keys() <= named, f"{method} {path}"
+
+
 def test_the_code_of_a_problem_selects_its_schema(document: Any) -> None:
     acquire = document["paths"]["/v1/locks/{name}/acquire"]["post"]
     schema = acquire["responses"]["409"]["content"][PROBLEM_JSON]["schema"]

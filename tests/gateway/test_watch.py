@@ -279,6 +279,11 @@ async def test_invalid_parameters_are_refused(
     assert (got.status, got.body["field"]) == (400, field)
 
 
+async def test_the_refusal_of_a_prefix_shows_a_valid_one(api: Api) -> None:
+    detail = (await api.get("/v1/watch?prefix=locks")).body["detail"]
+    assert '"locks" is not the prefix of a path; write /locks/' in detail
+
+
 async def test_a_client_that_leaves_before_the_stream_begins_is_not_an_error(
     api: Api, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

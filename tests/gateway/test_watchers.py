@@ -199,6 +199,7 @@ async def test_only_watchers_with_matching_events_are_woken() -> None:
     assert quiet.is_current
     assert busy.chunk()
     assert quiet.heartbeat().endswith(b"id: %d\n\n" % hub.seen)
+    assert b"id:" not in quiet.heartbeat()
 
 
 async def test_nothing_is_examined_without_watchers() -> None:

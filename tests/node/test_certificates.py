@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from coterie.gateway.metric_values import certificate_metrics
 from coterie.node.certificates import Certificates, load_all, validity_text
 from coterie.node.config import ConfigError, load
 
@@ -60,6 +61,8 @@ def test_a_new_authority_is_used_in_both_directions(tmp_path: Path) -> None:
     assert (own.renew(), own.expires_s, own.renew()) == (True, later.timestamp(), False)
     connect(own.client, peer.server)
     connect(peer.client, own.server)
+    (metric,) = certificate_metrics({"tls_cert": own})
+    assert (metric.value, metric.labels) == (later.timestamp(), {"setting": "tls_cert"})
 
 
 def test_a_certificate_for_another_node_is_reported_once_and_not_used(tmp_path: Path) -> None:

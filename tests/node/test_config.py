@@ -282,6 +282,7 @@ class TestRoomKeys:
         found = load(LEAST, {"COTERIE_ROOM_KEYS": self.NEW})
         rows = {row.key: row for row in found.rows()}
         assert rows["room_keys"].value == "(hidden, 1 of them)"
+        assert {row.key: row.value for row in load(LEAST, {}).rows()}["room_keys"] == ""
         assert self.NEW not in found.to_json() + repr(found)
 
 

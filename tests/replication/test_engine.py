@@ -1387,7 +1387,7 @@ def test_an_outdated_snapshot_is_answered_and_dropped(make: Make) -> None:
     group.step()
     assert group.machine("b").log == log
     answer = group.sent_by("b", AppendResponse)[-1].message
-    assert (answer.success, answer.next_index) == (True, commit + 1)
+    assert (answer.success, answer.reset, answer.next_index) == (True, True, commit + 1)
     assert engine.commit_index == commit
 
 
@@ -1572,6 +1572,22 @@ def test_a_hand_over_without_a_candidate_is_refused(make: Make) -> None:
     assert told[-1] == "no_candidate"
     lagging.end()
     assert engine.is_leader
+
+
+@pytest.mark.parametrize(("silent", "successor"), [("b", "c"), ("c", "b")])
+def test_a_hand_over_selects_the_peer_that_responded_last(
+    make: Make, silent: str, successor: str
+) -> None:
+    """The other one may have just failed."""
+    group = make()
+    group.elect("a")
+    group.commit(*numbered(1))
+    group.until(group.is_level)
+    group.cut(silent, "a")
+    group.commit(*numbered(1))
+    group.engine("a").transfer(None, lambda _: None)
+    group.until(lambda: group.sent_by("a", TimeoutNow))
+    assert group.sent_by("a", TimeoutNow)[0].target == successor
 
 
 def test_a_second_hand_over_is_refused_while_one_is_in_progress(make: Make) -> None:

@@ -13,6 +13,7 @@ import pickle
 import random
 import socket
 import ssl
+import struct
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -419,6 +420,14 @@ async def test_frames_sent_before_closing_arrive() -> None:
         assert one.events == ["+n2"]
 
 
+async def test_closing_does_not_wait_for_a_peer_that_reads_nothing() -> None:
+    async with sent_to_by_hand() as (node, _, _):
+        node.transport._pace = HASTY
+        assert node.transport.send("n2", b"farewell" * 2_000_000)
+        await asyncio.wait_for(node.transport.close(), DEADLINE_S)
+        assert not node.transport._open
+
+
 async def test_closing_twice_or_before_anything_happened_is_harmless() -> None:
     """A node may be stopped at any moment."""
     node = lonely()
@@ -526,6 +535,14 @@ async def test_a_long_silence_of_our_own_loop_is_not_the_peers() -> None:
         rounds = one.transport._outbound["n2"]._sent + 5
         await until(lambda: one.transport._outbound["n2"]._sent > rounds)
         assert one.events == ["+n2"]
+
+
+async def test_the_reason_of_a_lost_connection_is_kept() -> None:
+    async with sent_to_by_hand() as (node, _, connection):
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        connection.close()
+        await until(lambda: node.events == ["+n2", "-n2"])
+        assert any("reset by peer" in error for error in node.transport._logged_errors["n2"])
 
 
 async def test_a_peer_that_reads_nothing_is_given_up() -> None:
@@ -655,6 +672,7 @@ async def test_many_unauthenticated_connections_do_not_lock_a_peer_out() -> None
         crowd = [await asyncio.open_connection(*address(one)) for _ in range(3 * STRANGERS_MAX)]
         await until(lambda: node.transport.strangers.refused >= 2 * STRANGERS_MAX)
         assert len(node.transport._open) <= STRANGERS_MAX
+        assert node.transport.strangers.last_error.endswith(": too many simultaneous handshakes")
         peer = Node("n2", two, {"n1": address(one)})
         async with running(peer):
             await connected(node, peer)
