@@ -95,7 +95,8 @@ async def test_the_node_closes_the_connection_after_its_close_frame(api: Api) ->
 
 
 async def test_handshakes(api: Api) -> None:
-    assert (await api.get("/v1/channel")).body["field"] == "Upgrade"
+    for method in ("GET", "POST"):
+        assert (await api.call(method, "/v1/channel")).body["field"] == "Upgrade"
     rebound = {"Origin": "http://evil.example", "Host": "evil.example"}
     for headers in ({"Origin": "http://evil.example"}, {"Origin": "null"}, rebound):
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):

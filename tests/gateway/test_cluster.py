@@ -8,9 +8,11 @@ import pytest
 
 from coterie import errors
 from coterie.api.levels import LEVEL
+from coterie.gateway.metric_values import node_metrics
 from coterie.wire.members import Member
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
+from tests.node.nodes import nodes_by_hand
 
 
 async def test_show_the_cluster(api: Api) -> None:
@@ -147,3 +149,21 @@ async def test_metrics_of_the_cluster(make_api: MakeApi, solo: Callable[[], Solo
         f"coterie_disk_sync_seconds_count {syncs + 1}.0",
         "coterie_disk_sync_seconds_sum 0.015",
     } <= set((await api.get("/metrics")).body.splitlines())
+
+
+def test_metrics_of_peers_have_their_names_as_labels() -> None:
+    with nodes_by_hand() as make:
+        nodes = make()
+        nodes.elect("a")
+        nodes.run(1.0)
+        nodes.crash("c")
+        nodes.session("a")
+        nodes.run(2.0)
+        values = {
+            (one.name, one.labels["peer"]): one.value
+            for one in node_metrics(nodes["a"])
+            if one.name.startswith("coterie_peer_")
+        }
+    assert [values["coterie_peer_connected", peer] for peer in "bc"] == [1, 0]
+    assert values["coterie_peer_lag_entries", "b"] < values["coterie_peer_lag_entries", "c"]
+    assert abs(values["coterie_peer_clock_skew_seconds", "b"]) < 1

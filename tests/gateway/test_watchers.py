@@ -13,7 +13,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.levels import LEVEL
 from coterie.gateway.matching import END, EntryEvents, Filter, event_fields, keys_of
-from coterie.gateway.watchers import Hub, Watcher
+from coterie.gateway.watchers import NOTIFY_EVERY_S, Hub, Watcher
 from coterie.machine.entry import LogEntry
 from coterie.machine.events import Event, EventLog, path_of, thing_at
 from coterie.machine.machine import Machine
@@ -215,6 +215,7 @@ async def test_nothing_is_examined_without_watchers() -> None:
     assert watcher.cursor == member.machine.index
     hub._on_applied()
     assert hub._timer is not None
+    assert hub._timer.when() <= asyncio.get_running_loop().time() + NOTIFY_EVERY_S
     hub.leave(watcher)
     hub.close()
 

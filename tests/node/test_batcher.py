@@ -67,6 +67,7 @@ def test_a_full_queue_refuses_by_bytes_and_has_room_again_after_sealing() -> Non
     assert batcher.add(A, 1, request(1, 700, key="k" * 200))
     assert not batcher.add(A, 1, request(2, 100))
     assert batcher.add(A, 1, request(3, 1))
+    assert not batcher.add(A, 1, request(2, 100))
     sealed(batcher)
     assert batcher.add(A, 1, request(2, 900))
     batcher.clear()

@@ -392,7 +392,18 @@ class TestParsers:
 
     @pytest.mark.parametrize(
         ("raw", "size"),
-        [(5, 5), ("5", 5), ("64MiB", 2**26), ("1 kB", 1000), ("1_000", 1000), ("2gib", 2**31)],
+        [
+            (5, 5),
+            ("5", 5),
+            ("5B", 5),
+            ("1 kB", 10**3),
+            ("1MB", 10**6),
+            ("1GB", 10**9),
+            ("1_000", 1000),
+            ("1KiB", 2**10),
+            ("64MiB", 2**26),
+            ("2gib", 2**31),
+        ],
     )
     def test_sizes_are_read_as_people_write_them(self, raw: object, size: int) -> None:
         """Binary and decimal units, in any case of letters."""

@@ -51,6 +51,18 @@ def test_every_peer_must_respond(make: Make) -> None:
     nodes.answer(again)
 
 
+def test_all_nodes_must_have_the_same_peers(make: Make) -> None:
+    """Otherwise two groups with a common node could each found a cluster."""
+    nodes = make(empty=True)
+    nodes.crash("c")
+    nodes.names += ("d",)
+    nodes.start("c")
+    nodes.names = nodes.names[:-1]
+    error = refusal(nodes, init(nodes, "a"))
+    assert (error.code, error.retryable) == ("peers_differ", False)
+    assert "peers names a, b, c on a, but a, b, c, d on c" in error.detail
+
+
 def test_a_node_in_contact_with_a_cluster_prevents_another_one(make: Make) -> None:
     """It may be a member that has lost its data."""
     nodes = make(empty=True)

@@ -1732,3 +1732,15 @@ def test_an_empty_node_refuses_commands(make: Make) -> None:
     nodes = make(empty=True)
     with pytest.raises(errors.NotReady, match="run coterie init"):
         nodes.submit("a", OpenSession("x", 60_000))
+
+
+def test_only_a_node_that_is_missing_is_replaced(make: Make) -> None:
+    """One that runs with its data folder may be the result of an earlier attempt."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.crash("c")
+    for name in "abc":
+        done = Ask("b")
+        nodes["b"].change_members(MembersRequest(1, "replace", name), done.take)
+        nodes.answer(done)
+    assert [one.member for one in nodes["a"].status().nodes] == ["voter", "voter", "joining"]

@@ -1199,6 +1199,9 @@ def test_a_follower_far_behind_gets_a_snapshot_in_chunks(make: Make) -> None:
     """The rest of the log follows, and both have the same state."""
     group = make(settings=SMALL)
     far_behind(group)
+    group.until(lambda: group.engine("b").snapshots_installed)
+    confirmed = group.sent_by("b", AppendResponse)[-1].message
+    assert (confirmed.success, confirmed.next_index) == (True, group.engine("b").last_index + 1)
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
     assert group.machine("b").log == group.machine("a").log

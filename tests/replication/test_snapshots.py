@@ -609,6 +609,19 @@ def test_a_child_runs_beside_a_loop_and_keeps_no_socket(
         assert foreign not in held
 
 
+@pytest.mark.parametrize("text", ["ü" * 10_000, "x" + "ü" * 10_000], ids=["even", "odd"])
+def test_a_long_error_of_a_child_may_be_cut_within_a_character(
+    store: SnapshotStore, text: str
+) -> None:
+    def breaking() -> Iterator[bytes]:
+        raise LookupError(text)
+
+    dumper = ForkDumper(store)
+    dumper.start(SnapshotHead(20, 2), breaking)
+    with pytest.raises(DumpFailed, match="LookupError.*üü"):
+        finished(dumper)
+
+
 def test_a_child_has_the_state_as_it_was(store: SnapshotStore, gate: pathlib.Path) -> None:
     """Changes by the parent after the start are not in the snapshot."""
     state = [b"then"]
