@@ -652,6 +652,20 @@ async def test_a_session_whose_opening_is_cancelled_is_closed(
     await until(lambda: not server.sessions)
 
 
+async def test_the_object_of_a_second_caller_can_be_acquired_again(client: Client) -> None:
+    async with client.session() as session:
+        lock = session.lock("a", wait="30s")
+
+        async def use() -> Acquirable:
+            async with lock as own:
+                return own
+
+        first, second = await asyncio.gather(use(), use())
+        assert first is not second
+        async with second:
+            assert second.state == "held"
+
+
 async def test_a_session_keeps_no_local_locks(server: SmallServer, client: Client) -> None:
     """It may hold a lock for each order as long as the program runs."""
     async with client.session() as session:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from coterie.replication.admission import Admission, Reason
-from coterie.replication.copies import HISTORY_MAX, is_old_copy
+from coterie.replication.copies import HISTORY_MAX, is_old_copy, position_at
 from coterie.replication.identity import Identity, IdentityMismatch
 from coterie.wire.frames import Position, Status
+from tests.replication.group import Make
 from tests.replication.introductions import admission, members_of
 
 THREE = members_of("n1", "n2", "n3")
@@ -28,6 +29,14 @@ THREE = members_of("n1", "n2", "n3")
 def test_a_later_start_begins_at_the_acknowledged_position(began: Position, is_copy: bool) -> None:
     positions = {"1": (0, 0, 1), "2": began, "3": (9, 9, 99)}
     assert is_old_copy(["1", "2", "3"], positions, {"1": (3, 3, 5)}) == is_copy
+
+
+def test_a_position_has_the_current_term_and_that_of_its_entry(make: Make) -> None:
+    group = make()
+    group.elect("a")
+    engine = group.engine("a")
+    assert position_at(engine, 1) == (engine.term, 0, 1)
+    assert position_at(engine, engine.last_index) == (engine.term, engine.term, engine.last_index)
 
 
 def test_an_unknown_start_is_that_of_another_copy() -> None:

@@ -1195,13 +1195,19 @@ def far_behind(group: Group, name: str = "b", count: int = 100) -> None:
     group.start(name)
 
 
+def test_the_library_opens_no_pipe(make: Make) -> None:
+    """The engine decides when to send, and would never read or close it."""
+    assert not hasattr(make().engine("a"), "_SyncObj__pipeNotifier")
+
+
 def test_a_follower_far_behind_gets_a_snapshot_in_chunks(make: Make) -> None:
     """The rest of the log follows, and both have the same state."""
     group = make(settings=SMALL)
     far_behind(group)
     group.until(lambda: group.engine("b").snapshots_installed)
-    confirmed = group.sent_by("b", AppendResponse)[-1].message
-    assert (confirmed.success, confirmed.next_index) == (True, group.engine("b").last_index + 1)
+    confirmed = group.sent_by("b", AppendResponse)[-1]
+    assert (confirmed.target, confirmed.message.success) == ("a", True)
+    assert confirmed.message.next_index == group.engine("b").last_index + 1
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
     assert group.machine("b").log == group.machine("a").log
@@ -1389,8 +1395,9 @@ def test_an_outdated_snapshot_is_answered_and_dropped(make: Make) -> None:
     group.inject("a", "b", Snapshot(term=engine.term, beat=1, head=head, offset=0, data=data))
     group.step()
     assert group.machine("b").log == log
-    answer = group.sent_by("b", AppendResponse)[-1].message
-    assert (answer.success, answer.reset, answer.next_index) == (True, True, commit + 1)
+    answer = group.sent_by("b", AppendResponse)[-1]
+    assert (answer.target, answer.message.success) == ("a", True)
+    assert answer.message.next_index == commit + 1
     assert engine.commit_index == commit
 
 

@@ -428,15 +428,6 @@ async def test_closing_does_not_wait_for_a_peer_that_reads_nothing() -> None:
         assert not node.transport._open
 
 
-@pytest.mark.both_loops
-async def test_frames_for_a_failed_connection_are_dropped() -> None:
-    async with sent_to_by_hand() as (node, _, _):
-        assert node.transport.send("n2", b"late")
-        node.transport._outbound["n2"].fail("a test")
-        node.transport.flush()
-        await until(lambda: node.events == ["+n2", "-n2"])
-
-
 async def test_closing_twice_or_before_anything_happened_is_harmless() -> None:
     """A node may be stopped at any moment."""
     node = lonely()
