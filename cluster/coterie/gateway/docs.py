@@ -206,7 +206,7 @@ class _Page:
         return escape(", ".join([words, *bounds]))
 
     def _examples(self, method: str, operation: Object) -> Iterator[str]:
-        for example in operation.get("x-examples", ()):
+        for example in operation["x-examples"]:
             yield f"<details><summary>Example: {escape(example['title'])}</summary>"
             yield f"<pre>{escape(_curl(method, example))}</pre>"
             yield f"<pre>{example['status']} {escape(HTTPStatus(example['status']).phrase)}"

@@ -233,8 +233,7 @@ class Journal(list["Entry"]):
         if file.size >= self._segment_bytes:
             file.close()
             self._start_segment(self._segments[-1][0] + 1)
-        if self._segments[0][1] < self._first_kept and len(self._segments) > 1:
-            self._remove_old_segments()
+        self._remove_old_segments()
         self._failed = False
 
     @property
