@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
-import pytest
+import os
+import re
+import time
+from collections.abc import Callable
+from pathlib import Path
 
+import pytest
+from structlog.testing import capture_logs
+
+from coterie.gateway.metric_values import storage_metrics
+from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.solo_node import SoloNode
 
 
 async def test_a_node_without_a_leader_is_live(api: Api) -> None:
@@ -49,6 +59,51 @@ async def test_metrics_count_requests_by_route_and_status(make_api: MakeApi) -> 
     assert "coterie_raft_is_leader 1.0" in page
     assert "coterie_http_connections 1.0" in page
     assert "orders" not in page
+
+
+@pytest.mark.parametrize(("took_s", "logged_ms"), [(0.75, []), (1.0, [1_000])])
+async def test_the_duration_of_a_request_is_counted_and_logged_if_it_is_slow(
+    make_api: MakeApi, took_s: float, logged_ms: list[int]
+) -> None:
+    node = LocalNode()
+    api = await make_api(node, clock=lambda: 100.0 + took_s * len(node.taken))
+    with capture_logs() as logs:
+        await api.open()
+    assert [one["ms"] for one in logs if one["event"] == "slow request"] == logged_ms
+    total = 'coterie_http_request_seconds_sum{method="POST",route="/v1/sessions"}'
+    assert f"{total} {took_s}\n" in (await api.get("/metrics")).body
+
+
+async def test_metrics_of_the_disk_follow_its_files(
+    solo: Callable[[], SoloNode], tmp_path: Path
+) -> None:
+    node, folder = solo(), tmp_path / "data"
+    engine = node.node.engine
+
+    def values() -> dict[str, float]:
+        return {each.name: each.value for each in storage_metrics(engine, folder)}
+
+    assert values()["coterie_log_bytes"] == engine.journal.size_bytes > 0
+    assert values()["coterie_disk_free_bytes"] > 0
+    assert "coterie_snapshot_bytes" not in values()
+    engine.forceLogCompaction()
+    node.advance(1_000)
+    (snapshot,) = folder.glob("*.snap")
+    assert values()["coterie_snapshot_bytes"] == snapshot.stat().st_size
+    for hours_ago, shown in ((2, 2), (-2, 0)):
+        os.utime(snapshot, (0, time.time() - hours_ago * 3_600))
+        assert values()["coterie_snapshot_age_seconds"] // 3_600 == shown
+    snapshot.unlink()
+    assert values().keys() == {"coterie_elections_started"}
+
+
+async def test_metrics_have_their_documented_names(api: Api) -> None:
+    reference = (Path(__file__).parents[2] / "docs/pages/reference/metrics.md").read_text("utf-8")
+    names = re.findall(
+        r"(?mi)^# TYPE (coterie_\w+)(?<!_created) ", (await api.get("/metrics")).body
+    )
+    assert names
+    assert [name for name in names if f"`{name}`" not in reference] == []
 
 
 async def test_metrics_are_cached_for_a_second(make_api: MakeApi) -> None:

@@ -283,6 +283,7 @@ class TestRoomKeys:
         found = load(LEAST, {"COTERIE_ROOM_KEYS": self.NEW})
         rows = {row.key: row for row in found.rows()}
         assert rows["room_keys"].value == "(hidden, 1 of them)"
+        assert {row.key: row.value for row in load(LEAST, {}).rows()}["room_keys"] == ""
         assert self.NEW not in found.to_json() + repr(found)
 
 
@@ -392,7 +393,18 @@ class TestParsers:
 
     @pytest.mark.parametrize(
         ("raw", "size"),
-        [(5, 5), ("5", 5), ("64MiB", 2**26), ("1 kB", 1000), ("1_000", 1000), ("2gib", 2**31)],
+        [
+            (5, 5),
+            ("5", 5),
+            ("5B", 5),
+            ("1 kB", 10**3),
+            ("1MB", 10**6),
+            ("1GB", 10**9),
+            ("1_000", 1000),
+            ("1KiB", 2**10),
+            ("64MiB", 2**26),
+            ("2gib", 2**31),
+        ],
     )
     def test_sizes_are_read_as_people_write_them(self, raw: object, size: int) -> None:
         """Binary and decimal units, in any case of letters."""

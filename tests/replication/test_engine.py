@@ -149,6 +149,19 @@ def test_a_vote_survives_power_loss_and_is_not_given_twice(make: Make) -> None:
     assert [p.target for p in group.sent_by("b", VoteResponse)] == ["a"]
 
 
+@pytest.mark.parametrize(("last_index", "voted_for"), [(8, None), (9, "a")])
+def test_a_candidate_needs_the_entry_that_a_peer_knows_to_be_committed(
+    make: Make, last_index: int, voted_for: str | None
+) -> None:
+    """Although the voter does not have it."""
+    group = make()
+    alone(group)
+    group.engine("b").committed = 4, 9
+    group.inject("a", "b", VoteRequest(term=5, last_index=last_index, last_term=4, handover=False))
+    group.step()
+    assert group.engine("b").voted_for == voted_for
+
+
 def test_a_vote_that_cannot_be_written_is_not_given(make: Make) -> None:
     """A failed sync ends the round, and no message was sent."""
     group = make()
@@ -1182,10 +1195,19 @@ def far_behind(group: Group, name: str = "b", count: int = 100) -> None:
     group.start(name)
 
 
+def test_the_library_opens_no_pipe(make: Make) -> None:
+    """The engine decides when to send, and would never read or close it."""
+    assert not hasattr(make().engine("a"), "_SyncObj__pipeNotifier")
+
+
 def test_a_follower_far_behind_gets_a_snapshot_in_chunks(make: Make) -> None:
     """The rest of the log follows, and both have the same state."""
     group = make(settings=SMALL)
     far_behind(group)
+    group.until(lambda: group.engine("b").snapshots_installed)
+    confirmed = group.sent_by("b", AppendResponse)[-1]
+    assert (confirmed.target, confirmed.message.success) == ("a", True)
+    assert confirmed.message.next_index == group.engine("b").last_index + 1
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
     assert group.machine("b").log == group.machine("a").log
@@ -1373,8 +1395,9 @@ def test_an_outdated_snapshot_is_answered_and_dropped(make: Make) -> None:
     group.inject("a", "b", Snapshot(term=engine.term, beat=1, head=head, offset=0, data=data))
     group.step()
     assert group.machine("b").log == log
-    answer = group.sent_by("b", AppendResponse)[-1].message
-    assert (answer.success, answer.next_index) == (True, commit + 1)
+    answer = group.sent_by("b", AppendResponse)[-1]
+    assert (answer.target, answer.message.success) == ("a", True)
+    assert answer.message.next_index == commit + 1
     assert engine.commit_index == commit
 
 
@@ -1559,6 +1582,22 @@ def test_a_hand_over_without_a_candidate_is_refused(make: Make) -> None:
     assert told[-1] == "no_candidate"
     lagging.end()
     assert engine.is_leader
+
+
+@pytest.mark.parametrize(("silent", "successor"), [("b", "c"), ("c", "b")])
+def test_a_hand_over_selects_the_peer_that_responded_last(
+    make: Make, silent: str, successor: str
+) -> None:
+    """The other one may have just failed."""
+    group = make()
+    group.elect("a")
+    group.commit(*numbered(1))
+    group.until(group.is_level)
+    group.cut(silent, "a")
+    group.commit(*numbered(1))
+    group.engine("a").transfer(None, lambda _: None)
+    group.until(lambda: group.sent_by("a", TimeoutNow))
+    assert group.sent_by("a", TimeoutNow)[0].target == successor
 
 
 def test_a_second_hand_over_is_refused_while_one_is_in_progress(make: Make) -> None:
