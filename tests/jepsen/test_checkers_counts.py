@@ -159,6 +159,22 @@ def test_a_ticket_that_was_never_issued_is_found(story: Story) -> None:
     assert CLAIMS.check(story.lines).valid is False
 
 
+def test_a_ticket_returns_to_its_previous_issuer_with_its_data(story: Story) -> None:
+    """The claim names that issuer."""
+    issue(story, "t", data="old")
+    issue(story, "t", "c", data="new", token=3)
+    story.did("session.close", "c")
+    claim(story, "t", "b", 5, data="old")
+    assert CLAIMS.check(story.lines).valid
+
+
+def test_a_ticket_of_another_issuer_is_found(story: Story) -> None:
+    """The session that the claim names has never issued it."""
+    issue(story, "t", "c")
+    claim(story, "t", "b", 5)
+    assert CLAIMS.check(story.lines).valid is False
+
+
 def test_data_of_a_former_issue_are_found(story: Story) -> None:
     """The data was replaced before the claim was requested."""
     issue(story, "t", data="old")

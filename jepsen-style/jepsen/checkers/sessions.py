@@ -167,7 +167,8 @@ def holders(call: Call) -> list[str]:
     found = [holder.get("session") for holder in answer.get("holders") or ()]
     found += [waiter.get("session") for waiter in answer.get("waiters") or ()]
     for ticket in answer.get("tickets") or ():
-        found += [ticket.get("issuer"), ticket.get("claimant")]
+        # A ticket outlasts its issuer until its revoked claim ends.
+        found.append(ticket.get("claimant") or ticket.get("issuer"))
     return [str(session) for session in found if session]
 
 

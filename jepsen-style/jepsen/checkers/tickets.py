@@ -86,6 +86,11 @@ def _issued(
             complaints.add(f"ticket {ticket!r} was claimed after it was revoked", revoke, call)
             return
     data = call.answer.get("data")
+    # A ticket that was taken over can return to its previous issuer, with that issuer's data.
+    before = [issue for issue in before if issue.session == call.answer["issuer"]]
+    if not before:
+        complaints.add(f"ticket {ticket!r} was claimed, but never issued by its issuer", call)
+        return
     possible = [
         issue
         for issue in before
