@@ -77,7 +77,7 @@ def test_the_searches_of_a_plant_are_valid(plant: Plant) -> None:
             *faults.FAULTS,
             *operators.FAULTS,
         }
-        assert simulated_workloads.find(one.workload)
+        assert one.workload == simulated_workloads.HANDLES or simulated_workloads.find(one.workload)
     if plant.real is not None:
         assert plant.real.checks
         assert plant.real.checks <= KNOWN_CHECKS

@@ -83,8 +83,11 @@ def is_as_promised(name: str, lines: list[Line]) -> bool:
     return all(counts[f] >= least for f, least in PROMISES[name].items() if f not in AT_END)
 
 
-def is_something(_name: str, lines: list[Line]) -> bool:
+def is_something(name: str, lines: list[Line]) -> bool:
     """Return whether there were enough operations to include an error."""
+    if name == "naive":
+        # Its error shows only when two uses overlap.
+        return make(name).checkers()[0].check(lines).valid is False
     return len(lines) >= LINES_WITH_A_LIE
 
 

@@ -171,6 +171,8 @@ class TestTime:
             assert claim.state == "held"
             coterie.advance("5s")
             assert claim.state == "lost"
+            with pytest.raises(LockLost, match="the ticket has ended"):
+                claim.release()
 
     def test_a_callback_cannot_advance_the_time(
         self, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch

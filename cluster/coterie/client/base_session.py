@@ -260,12 +260,9 @@ class BaseSession:
         await asyncio.gather(*self._background, return_exceptions=True)
         if limit_ms is None:
             return
-        until_ms = self.client.clock() + limit_ms
-        while self._closes_last and any(each._is_used_by_others(closer) for each in self._held):
-            if self.client.clock() >= until_ms:
-                # The session ends with its TTL.
-                return
-            await asyncio.sleep(STOP_CHECK_S)
+        if self._closes_last and not await self._others_stop(closer, limit_ms):
+            # The session ends with its TTL.
+            return
         try:
             await self.client.close_session(self._id, timeout_ms=limit_ms)
         except CoterieError as error:
@@ -275,6 +272,16 @@ class BaseSession:
             # The client is closed, or the program is ending and cannot start a thread to resolve a name.
             # The session ends with its TTL.
             return
+
+    async def _others_stop(self, closer: object, within_ms: int) -> bool:
+        """Return whether all other tasks and threads stop using the session's grants in time."""
+        # By the time of the event loop: in tests, the client's clock may stand still.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(within_ms / 1_000):
+                while any(each._is_used_by_others(closer) for each in self._held):  # noqa: ASYNC110 - also threads
+                    await asyncio.sleep(STOP_CHECK_S)
+                return True
+        return False
 
     @property
     def id(self) -> str:
