@@ -182,6 +182,10 @@ class TestFailures:
 
 
 class TestWork:
+    async def test_only_must_list_valid_ids(self, any_api: Api) -> None:
+        refused = await work(any_api, await any_api.open(), only=["a", "b\x9b"])
+        assert (refused.status, refused.body["field"]) == (400, "only[1]")
+
     async def test_only_returns_the_listed_tasks(self, any_api: Api) -> None:
         one, two = await any_api.open(), await any_api.open()
         await put(any_api, "a", "b", "c")

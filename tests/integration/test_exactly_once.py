@@ -42,11 +42,16 @@ class Story:
         assert codes == [None, None, None, None, "lock_held"], self.firsts
 
     async def again(self, node: str) -> None:
-        """Repeat the requests in reverse order. The refused one is a new attempt."""
+        """Repeat the requests in reverse order. The refused one is a new attempt, and the first grant has ended."""
         for number in reversed(range(len(self._asked))):
             path, body = self._asked[number]
             reply = await self._cluster.ask(node, "POST", path, body, key=self._key(number))
             first = self.firsts[number]
+            if number == 1:
+                assert (reply.code, reply.body["token"]) == ("grant_ended", first.body["token"]), (
+                    reply
+                )
+                continue
             assert (reply.status, reply.code) == (first.status, first.code), (reply, first)
             assert first.code or reply.body == first.body, (reply, first)
 

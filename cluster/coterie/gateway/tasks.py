@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -29,8 +29,9 @@ from coterie.api.tasks import (
     TaskSchedule,
     TaskToPut,
     TaskView,
+    Work,
 )
-from coterie.gateway.derived import routes
+from coterie.gateway.derived import command_maker, routes
 from coterie.gateway.paging import page, requested
 from coterie.gateway.payloads import to_optional_bytes
 from coterie.gateway.replies import Problem
@@ -80,6 +81,16 @@ def _new_task(task: TaskToPut, field: str) -> NewTask:
     return NewTask(
         check_name(task.id, f"{field}.id"), data, is_text, schedule, paused, task.max_failures
     )
+
+
+def work(request: ParsedRequest) -> Work:
+    """Return the command."""
+    for index, id in enumerate(request.body.only or ()):
+        check_name(id, f"only[{index}]")
+    return cast(Work, _work_of(request))
+
+
+_work_of = command_maker(Work, "/v1/pools/{pool}/work")
 
 
 def finish(request: ParsedRequest) -> FinishTasks:
@@ -208,6 +219,7 @@ ROUTES = routes(
     },
     makers={
         "PUT /v1/pools/{pool}/tasks": put,
+        "POST /v1/pools/{pool}/work": work,
         "POST /v1/pools/{pool}/finish": finish,
         "POST /v1/pools/{pool}/release": release,
         "POST /v1/pools/{pool}/tasks/{task}/pause": pause,

@@ -395,7 +395,7 @@ class SyncClient(ClientMixin):
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired, a new session is opened.
+                it holds. If it has expired or has a revoked grant, a new session replaces it.
 
         Examples:
             >>> with client.session(ttl="30s", name="importer") as session:
