@@ -55,7 +55,7 @@ async def take(cluster: ProcessCluster) -> None:
         await visit(page, "locks?search=nightly", "Locks")
         await save(page, "phone", None)
         await page.get_by_role("button", name="Revoke").click()
-        await page.get_by_text("The holder is told to stop").wait_for()
+        await page.get_by_text("The holder is asked to stop").wait_for()
         await save(page, "revoke", None)
         await page.keyboard.press("Escape")
 

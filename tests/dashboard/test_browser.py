@@ -115,7 +115,7 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
     # Pressing Enter twice must not confirm, and the focus must return to the button.
     for keys in (["Enter"], ["Escape"], ["Shift+Tab", "Space", "Tab", "Tab", "Enter"]):
         await page.keyboard.press("Enter")
-        await expect(dialog).to_contain_text("The holder is told to stop")
+        await expect(dialog).to_contain_text("The holder is asked to stop")
         if keys == ["Escape"]:
             await _check_accessibility(page)
         for key in keys:

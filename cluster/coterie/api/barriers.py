@@ -71,7 +71,7 @@ class LeaveBarrier(Command, frozen=True, tag=161):
 class RevokeMember(Revoke, frozen=True, tag=183):
     """Make members leave a barrier, so that the others can continue.
 
-    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
     response comes when the grant has ended, or after `wait`.
     """
 

@@ -166,7 +166,7 @@ class ReleaseLocksBody(Body, frozen=True):
 class RevokeLock(Revoke, frozen=True, tag=180):
     """Take a lock away from its holders, without two holders at a time.
 
-    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
     response comes when the grant has ended, or after `wait`.
     """
 

@@ -110,7 +110,7 @@ class ReleaseSemaphore(Command, frozen=True, tag=23):
 class RevokeUnits(Revoke, frozen=True, tag=181):
     """Take units away from their holders, without exceeding the limit.
 
-    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
     response comes when the grant has ended, or after `wait`.
     """
 

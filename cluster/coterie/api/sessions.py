@@ -108,7 +108,7 @@ class CloseSession(Command, frozen=True, tag=4):
 class RevokeSession(Command, frozen=True, tag=185):
     """End a session of another client, without two holders of its grants.
 
-    Its client is told to stop, and it cannot be renewed any more. The response comes when it was closed or
+    Its client is asked to stop, and it cannot be renewed any more. The response comes when it was closed or
     has expired, or after `wait`.
     """
 

@@ -389,7 +389,7 @@ class ReleaseTasksBody(FinishTasksBody, frozen=True):
 class RevokeTasks(Revoke, frozen=True, tag=184):
     """Take tasks of a pool away from their workers, without two workers at a time.
 
-    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
     response comes when the grant has ended, or after `wait`.
     """
 

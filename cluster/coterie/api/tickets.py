@@ -124,7 +124,7 @@ class ReleaseTicket(Command, frozen=True, tag=43):
 class RevokeClaim(Revoke, frozen=True, tag=182):
     """Take tickets away from their claimants, without two holders at a time.
 
-    The holder is told to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
     response comes when the grant has ended, or after `wait`.
     """
 

@@ -39,10 +39,10 @@ def only_your_own(command: str) -> str:
 def revoke_verb(kind: str, *parameters: CliParameter, name: str = "revoke", **more: Any) -> Verb:
     """Return the verb for a kind of object, such as `lock`; `more` has other fields of `Verb`."""
     effect = (
-        "The client is told to stop, and its session cannot be renewed any more. So the session ends "
+        "The client is asked to stop, and its session cannot be renewed any more. So the session ends "
         "when the client has closed it, or when its TTL is over."
         if kind == "session"
-        else "The holder is told to stop, and its session cannot be renewed until it has released the "
+        else "The holder is asked to stop, and its session cannot be renewed until it has released the "
         "grant. So the grant ends when the holder has stopped, or when its TTL is over."
     )
     return Verb(

@@ -99,7 +99,7 @@ export function revokeGrant(collection, name, { session, token }) {
     needs: [`admin ${RIGHTS[collection]}/${name}`],
     effect: async () => html`
       <p><strong>${views.get(session)?.name}</strong> ${code(session)}, token ${token}</p>
-      <p>The holder is told to stop. The grant ends when the holder releases it, or else when its session
+      <p>The holder is asked to stop. The grant ends when the holder releases it, or else when its session
         expires, with everything that it holds.</p>`,
     // With the token, the request cannot hit the next holder.
     post: (send, body) => send(`POST /v1/${collection}/{name}/revoke`, { name }, { ...body, token }),
@@ -128,7 +128,7 @@ export const revokeSession = (session) =>
       const { name, holds, more_holds } = await reader.get("/v1/sessions/{session}", { session, entries: 8 });
       return html`
         <p><strong>${name}</strong> ${code(session)}</p>
-        <p>Its client is told to stop. The session ends when the client closes it, or else when it expires.
+        <p>Its client is asked to stop. The session ends when the client closes it, or else when it expires.
           ${holds.length ? " Then these go to their next waiters:" : " It holds nothing."}</p>
         <ul>
           ${holds.map((hold) => html`<li>${hold.kind} <strong>${hold.name}</strong> ${partOf(hold)}</li>`)}
