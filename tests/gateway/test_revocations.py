@@ -213,7 +213,7 @@ async def test_a_member_that_has_left_need_not_wait_for_the_round(api: Api) -> N
 @pytest.mark.parametrize("how", ["finish", "leave", "removed"])
 async def test_every_end_of_a_task_counts(api: Api, how: str) -> None:
     held = await hold(api, "task")
-    assert (await held.revoke(task="other")).body["holders"] == []
+    assert (await held.revoke(task="other", token=held.token)).body["holders"] == []
     await held.revoke(task="t")
     path, body = held.kind.releasing(held.session, held.token)
     if how == "removed":

@@ -66,7 +66,9 @@ def test_all_nodes_must_have_the_same_peers(make: Make) -> None:
 def test_a_node_in_contact_with_a_cluster_prevents_another_one(make: Make) -> None:
     """It may be a member that has lost its data."""
     nodes = make(empty=True)
-    nodes.admissions["c"].meet(admission("n1", members=members_of("n1", "c")).hello("c"))
+    member = admission("n1", members=members_of("n1", "c"))
+    member.committed = 1, 3
+    nodes.admissions["c"].meet(member.hello("c"))
     error = refusal(nodes, init(nodes, "a"))
     assert error.code == "already_initialized"
     for words in (

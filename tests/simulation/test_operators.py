@@ -15,6 +15,7 @@ from coterie.api.jobs import PutJob
 from coterie.errors import CoterieError
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
+from coterie.replication.copies import STARTS_KEPT
 from coterie.wire.frames import MembersRequest
 from tests.replication.group import library_clock
 from tests.simulation.copies import OldCopy
@@ -533,6 +534,31 @@ def test_a_copy_of_the_only_voter_leads_at_an_unknown_address() -> None:
     site = grown_from_one()
     site["n1"].address = "elsewhere:7201"
     assert not stops_without_leading(site, "n1")
+
+
+@pytest.mark.parametrize("starts", [1, STARTS_KEPT + 1])
+def test_a_copy_that_has_led_alone_does_not_harm_its_cluster(starts: int) -> None:
+    """Its term is higher by then, and its hello has only the positions of its latest starts."""
+    site = grown_from_one()
+    site.stop("n1")
+    site["n1"].address = "elsewhere:7201"
+    site["n1"].set_back()
+    site["n1"].is_apart, site["n1"].replica = True, None
+    for _ in range(starts):
+        site.start("n1")
+        site.until(lambda: site.node("n1").engine.is_leader)
+        site.put("n1")
+        site.stop("n1")
+    members = [site[name].admission for name in ("n2", "n3")]
+    known = [(one.identity.latest_start(site["n1"].identity), one.committed) for one in members]
+    site["n1"].named_peers = {name: site[name].address for name in ("n2", "n3")}
+    site.start("n1")
+    site.until(lambda: not site["n1"].is_up)
+    assert known == [
+        (one.identity.latest_start(site["n1"].identity), one.committed) for one in members
+    ]
+    site.lead("n3")
+    site.put("n3")
 
 
 def test_the_address_of_a_removed_node_is_free() -> None:

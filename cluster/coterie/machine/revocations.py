@@ -129,8 +129,10 @@ class Revocations(Primitive):
         grants = list(islice(matching, most + 1))
         if len(grants) > most:
             return TooManyGrants(kind, name, most)
-        if not grants and token is not None and (held := [*primitive.revocable(name)]):
-            return StaleToken(name, token, held[-1].token, kind)
+        if not grants and token is not None:
+            held = [grant.token for grant in primitive.revocable(name)]
+            if held and token not in held:
+                return StaleToken(name, token, held[-1], kind)
         for grant in grants:
             core.revoke(grant, command.reason, force=command.force)
         return self.wait(

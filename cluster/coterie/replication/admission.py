@@ -136,6 +136,7 @@ class Admission:
         self.refused_by: dict[str, PeerRefusal] = {}
         self.refusals: dict[str, str] = {}
         self.reached: set[str] = set()
+        self._unproven: set[str] = set()
         self.contact: PeerHello | None = None
         self.committed = 0, 0
         self.on_change: Callable[[], None] = lambda: None
@@ -195,18 +196,27 @@ class Admission:
         """Accept the authenticated peer of a new connection, or return why it is refused; see `check`."""
         refusal = self.check(peer, own)
         if refusal is None:
-            if self.identity.knows_starts:
-                self.identity.learn_start(peer.identity, peer.start)
             self.peers[peer.node] = peer
             if own is not None:
                 self.reached.add(peer.node)
-            if peer.cluster_id == self.cluster_id:
-                self.committed = max(self.committed, peer.committed)
+            if copies.has_gap(peer.history, peer.began, self._seen_of(peer.identity)):
+                # Only the peer can tell whether it is an old copy. If it is, it stops without a message.
+                self._unproven.add(peer.node)
+            else:
+                self._believe(peer)
         elif peer.identity:
             self.refusals[peer.node] = f"{self.node} refused it: {refusal.detail}"
             if refusal.reason in (Reason.IDENTITY, Reason.START):
                 self._lost[peer.node] = self._identity_of(peer.node)
         return refusal
+
+    def _believe(self, peer: PeerHello) -> None:
+        """Learn the start of a peer that is not an old copy, and what it knows to be committed."""
+        self._unproven.discard(peer.node)
+        if self.identity.knows_starts:
+            self.identity.learn_start(peer.identity, peer.start)
+        if peer.cluster_id == self.cluster_id:
+            self.committed = max(self.committed, peer.committed)
 
     def note_refusal(self, peer: str, refusal: PeerRefusal) -> None:
         """Remember that a peer has refused this node."""
@@ -305,6 +315,8 @@ class Admission:
         cluster_id = self.cluster_id
         if cluster_id and sender.cluster_id not in ("", cluster_id):
             return False  # It was received before this node joined its cluster.
+        if sender.node in self._unproven and sender.start == self.peers[sender.node].start:
+            self._believe(sender)
         if not isinstance(message, RaftMessage):
             return True
         if not cluster_id:

@@ -75,6 +75,18 @@ def is_old_copy(
     return False
 
 
+def has_gap(
+    history: Sequence[str], began: Mapping[str, Position], acknowledged: Mapping[str, Position]
+) -> bool:
+    """Return whether `is_old_copy` cannot judge a hello, because it lacks the positions of unknown starts.
+
+    A copy that has led alone may have a higher term at its latest starts. Release 0.2.0 sends no positions.
+    """
+    if not began or not acknowledged:
+        return False
+    return any(max(acknowledged) < start < min(began) for start in history)
+
+
 def latest(positions: Mapping[str, Position], count: int = STARTS_KEPT) -> dict[str, Position]:
     """Return the positions of the latest starts."""
     return dict(sorted(positions.items())[-count:])

@@ -417,7 +417,7 @@ class Transport:
             wire.given_up(str(cancelled) or "this node is closing")
             raise
         except OSError as error:
-            wire.fail(f"TLS: {error}" if self._ssl_server else str(error))
+            wire.fail(f"TLS: {str(error) or 'it disconnected'}" if self._ssl_server else str(error))
         finally:
             if not wire.was_open:
                 self._note_refusal(wire)
