@@ -415,7 +415,8 @@ class Call:
         if status in {408, 502, 503, 504} and (problem is None or error.retryable):
             return self._again(sent, error, _retry_after_ms(headers), now_ms)
         self._endpoints.answered(sent.endpoint, self._asked, None)
-        if status >= 500 or problem is None:
+        # Another node may have the newer level already.
+        if status >= 500 or problem is None or error.code == "upgrade_not_finished":
             return Failed(self._final(error))
         # A refusal by the cluster is final, even after attempts with an unknown outcome: all attempts with
         # the same key get the same response.
