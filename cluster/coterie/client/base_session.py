@@ -205,7 +205,8 @@ class BaseSession:
 
         If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
         from any task. Tasks that hold something or wait under this session are cancelled.
-        After a revocation, the session is closed only when they have stopped.
+        After a revocation, it first waits up to 3 s for them to stop; if they do not, the session ends
+        with its TTL.
 
         Examples:
             >>> await session.close()

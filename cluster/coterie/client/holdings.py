@@ -222,7 +222,7 @@ class HeldBySession(Acquirable):
                 del self.session._acquiring[key]
 
     async def _release_rest(self, ended: GrantEnded) -> None:
-        """Release what is left of a grant that ended before its response arrived.
+        """Release the rest of a grant that ended before its response arrived.
 
         If it was taken by force, the session cannot be renewed without this release.
         """

@@ -217,7 +217,7 @@ class Task(Attempt):
 
     @property
     def is_exclusive(self) -> bool:
-        """Whether its session lasts: a removed or revoked task is not assigned before it has stopped."""
+        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
         return self._renewer.is_exclusive
 
     async def done(self) -> None:

@@ -335,8 +335,7 @@ class Barriers(Primitive):
 
     def _end_round(self, name: str, barrier: Barrier) -> None:
         for session_id in barrier.members:
-            session = self._core.sessions.owner(session_id)
-            assert session is not None, "a member outlived its session"
+            session = self._core.holder(session_id)
             session.lost(_owned(name))
         barrier.members.clear()
         leaving, barrier.leaving = barrier.leaving, {}

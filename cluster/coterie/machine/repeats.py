@@ -1,4 +1,4 @@
-"""The outcome of a request that is repeated with its Idempotency-Key: what is true now.
+"""The current outcome of a request that is repeated with its Idempotency-Key.
 
 A client relies on a response from the time at which it sent the request. So a renewal is executed again,
 a grant that has ended is refused, and remaining times have decreased.

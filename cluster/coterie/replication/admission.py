@@ -200,7 +200,7 @@ class Admission:
             if own is not None:
                 self.reached.add(peer.node)
             if copies.has_gap(peer.history, peer.began, self._seen_of(peer.identity)):
-                # Only the peer can tell whether it is an old copy. If it is, it stops without a message.
+                # An old copy detects this itself, and stops before it sends a message.
                 self._unproven.add(peer.node)
             else:
                 self._believe(peer)
@@ -211,7 +211,7 @@ class Admission:
         return refusal
 
     def _believe(self, peer: PeerHello) -> None:
-        """Learn the start of a peer that is not an old copy, and what it knows to be committed."""
+        """Learn the start and the last committed entry of a peer that is not an old copy."""
         self._unproven.discard(peer.node)
         if self.identity.knows_starts:
             self.identity.learn_start(peer.identity, peer.start)

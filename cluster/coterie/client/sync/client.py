@@ -2068,7 +2068,7 @@ class SyncTask(SyncAttempt):
 
     @property
     def is_exclusive(self) -> bool:
-        """Whether its session lasts: a removed or revoked task is not assigned before it has stopped."""
+        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
         return self._inner.is_exclusive
 
     def done(self) -> None:

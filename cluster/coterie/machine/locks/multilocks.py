@@ -133,8 +133,7 @@ class MultiLocks:
 
     def may_go(self, place: MultiLockWait) -> bool:
         """Return whether all locks of an entry can be granted now."""
-        session = self._core.sessions.owner(place.session)
-        assert session is not None, "a queue entry of a session that has ended"
+        session = self._core.holder(place.session)
         return self._may_go(place, lambda name: self._table.own(session, name))
 
     def serve(self, place: MultiLockWait, session: Session) -> None:
@@ -181,8 +180,7 @@ class MultiLocks:
 
     def too_late(self, place: MultiLockWait) -> LocksHeld:
         """Return the refusal of a wait that timed out."""
-        session = self._core.sessions.owner(place.session)
-        assert session is not None, "a queue entry of a session that has ended"
+        session = self._core.holder(place.session)
         rank = (place.priority, place.arrival)
         blocked = [
             name for name, shared in place.wants if not self._is_open(session, name, shared, rank)

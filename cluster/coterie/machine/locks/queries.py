@@ -76,8 +76,7 @@ class LockQueries:
     def _current(self, locks: Iterator[Lock]) -> Iterator[Row]:
         for lock in locks:
             for grant in lock.holders.values():
-                session = self._core.sessions.owner(grant.session)
-                assert session is not None, "the holder of a lock has ended"
+                session = self._core.holder(grant.session)
                 yield self._table.row(lock.name, grant, session, WALL_MS_MAX, None)
 
 

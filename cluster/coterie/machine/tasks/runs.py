@@ -152,8 +152,7 @@ class Runs:
             session_id, token = run.session, run.token
             self.end(run, "revoked")
             if session_id is not None:
-                session = self._core.sessions.owner(session_id)
-                assert session is not None, "the holder of a run has ended"
+                session = self._core.holder(session_id)
                 stop = PendingStop(
                     task.pool.name, task.id, session_id, token, self._core.tokens.next()
                 )
@@ -198,8 +197,7 @@ class Runs:
     def _drop(self, run: Run, what: str) -> None:
         """Take a run from its holder."""
         assert run.session is not None
-        session = self._core.sessions.owner(run.session)
-        assert session is not None, "the holder of a run has ended"
+        session = self._core.holder(run.session)
         session.lost(run.thing)
         token = run.token
         self._let_go(run, session, what)

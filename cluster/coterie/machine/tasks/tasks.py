@@ -177,8 +177,7 @@ class Tasks(Primitive):
             core.grant(place, PoolNotFound(name))
         removed = self._keep_only(pool, {})
         for worker in pool.workers.values():
-            session = core.sessions.owner(worker.session)
-            assert session is not None, "the session of a worker has ended"
+            session = core.holder(worker.session)
             session.lost((KIND, name, ""))
         self.workers -= len(pool.workers)
         del self.pools[name]
