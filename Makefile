@@ -75,11 +75,11 @@ contracts: $(READY) ## which room may import which
 
 .PHONY: toxiproxy
 toxiproxy: $(READY) ## find or build the proxy that the integration tests cut connections with
-	@$(BIN)/python tests/tools/toxiproxy_server.py
+	@$(BIN)/python -m jepsen.tools.toxiproxy_server
 
 .PHONY: programs
 programs: $(READY) ## find or fetch programs of Debian that some tests use
-	@$(BIN)/python tests/tools/debian_programs.py
+	@$(BIN)/python -m jepsen.tools.debian_programs
 
 WORKLOAD ?= all
 NEMESIS ?= mixed
@@ -102,7 +102,7 @@ soak: $(READY) toxiproxy ## the same for hours, seed after seed; failing histori
 
 .PHONY: zoo
 zoo: $(READY) toxiproxy ## planted bugs, each to be found by the check that it names (ARGS="--only …")
-	@PYTHONPATH=jepsen-style $(BIN)/python -m jepsen.zoo --jobs 2 $(ARGS)
+	@$(BIN)/python -m jepsen.zoo --jobs 2 $(ARGS)
 
 MUTANTS ?= 200
 
@@ -112,15 +112,15 @@ mutants: $(VENV)/.mutants ## random changes of one line, each to be found by a s
 
 .PHONY: stock
 stock: $(READY) toxiproxy ## stock PySyncObj under the same faults and checks
-	@PYTHONPATH=jepsen-style $(BIN)/python -m jepsen.stock $(ARGS)
+	@$(BIN)/python -m jepsen.stock $(ARGS)
 
 .PHONY: crosscheck
 crosscheck: $(READY) ## our linearizability checker against Porcupine on random histories
-	@PYTHONPATH=jepsen-style $(BIN)/python -m jepsen.crosscheck --histories 10000 $(ARGS)
+	@$(BIN)/python -m jepsen.crosscheck --histories 10000 $(ARGS)
 
 .PHONY: simulate
 simulate: $(READY) ## whole clusters under faults in virtual time (SEEDS=0:100)
-	@$(BIN)/python -m tests.simulation --seeds $(SEEDS) --jobs 2
+	@$(BIN)/python -m jepsen.simulation --seeds $(SEEDS) --jobs 2
 
 EXAMPLES ?= 300
 

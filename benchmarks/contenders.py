@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import processes, programs
-from tests.tools import debian_programs
+from jepsen.tools import debian_programs
 
 REPOSITORY = Path(__file__).parents[1]
 NODES = 3

@@ -26,17 +26,17 @@ import click
 from benchmarks import figures
 from benchmarks.contenders import Coterie
 from coterie.api import limits
-from coterie.api.base import Command
-from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock
+from coterie.api.schema.base import Command
+from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import OpenSession
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.replication.base import NO_OP
-from coterie.replication.disk import OsDisk
-from coterie.replication.identity import Identity
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import SnapshotStore
+from coterie.storage.disk import OsDisk
+from coterie.storage.identity import Identity
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import SnapshotStore
 from coterie.wire import snapshot
 from coterie.wire.frames import SnapshotHead
 from coterie.wire.members import Member, Members, encode_members

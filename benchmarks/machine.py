@@ -22,15 +22,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome
 from coterie.api.fifos import CreateFifo, JoinFifo, LeaveFifo
 from coterie.api.jobs import DeleteJob, PutJob, Reserved, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
+from coterie.api.schema.base import Command, Outcome
 from coterie.api.semaphores import AcquireSemaphore, ReleaseSemaphore, SetSemaphore
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened
 from coterie.api.tasks import NewTask, PutTasks, RemoveTask
 from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import snapshot
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from coterie.cli.local import LocalCluster, as_toml, members_on_free_ports
+from coterie.launcher.cluster import LocalCluster, as_toml, members_on_free_ports
 
 JOBS = 1_000_000
 PER_BATCH = 1_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.tools.go_programs import build_package
+from jepsen.tools.go_programs import build_package
 
 _MODULE = Path(__file__).parent / "go"
 

@@ -23,8 +23,8 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from coterie import errors
-from coterie.api.base import NotFound, Occupied
 from coterie.api.problems import KINDS, REFUSALS
+from coterie.api.schema.base import NotFound, Occupied
 from coterie.gateway.replies import REASONS
 
 PACKAGE = Path(__file__).parent / "coterie"
@@ -48,8 +48,9 @@ class SyncClient:
         self.classes: dict[str, ast.ClassDef] = {}
         # The statements that import each name.
         self.imports: dict[str, set[str]] = {}
-        for path in [*PACKAGE.glob("client/*.py"), PACKAGE / "client/sync/mixins.py"]:
-            self._read(path)
+        for path in sorted(PACKAGE.glob("client/**/*.py")):
+            if path.parent.name != "sync" or path.stem == "mixins":
+                self._read(path)
         self.written: dict[str, str] = {}
 
     def __call__(self) -> str:

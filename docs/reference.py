@@ -17,9 +17,11 @@ from pathlib import Path
 import click
 
 from coterie.cli import SECTIONS, SHORT_HELP_MAX, main
-from coterie.gateway import health, openapi
+from coterie.config.settings import DEFAULTS, REQUIRED, SETTINGS
+from coterie.config.values import Address
+from coterie.gateway.openapi import document as openapi
+from coterie.gateway.routes import health
 from coterie.gateway.server import NATIVE_ROUTES
-from coterie.node import config
 from coterie.telemetry.metrics import Metrics
 
 FOLDER = Path(__file__).parent / "pages" / "reference"
@@ -59,7 +61,7 @@ def settings() -> str:
         "| setting | type | default | meaning |",
         "|---|---|---|---|",
     ]
-    for row in config.SETTINGS:
+    for row in SETTINGS:
         shape = _cell(row.shape) + (", no option" if row.flag is None else "")
         lines.append(f"| `{row.key}` | {shape} | {_default(row.key)} | {_cell(row.meaning)} |")
     return "\n".join(lines) + "\n"
@@ -149,18 +151,16 @@ def http() -> str:
 
 
 def _default(key: str) -> str:
-    default = config.DEFAULTS[key]
-    if default is config.REQUIRED:
+    default = DEFAULTS[key]
+    if default is REQUIRED:
         return "(required)"
     if isinstance(default, bool):
         return "`on`" if default else "`off`"
-    return (
-        f"`{default}`" if isinstance(default, str | int | config.Address) and default != "" else ""
-    )
+    return f"`{default}`" if isinstance(default, str | int | Address) and default != "" else ""
 
 
 def _exits() -> Iterator[str]:
-    from coterie.cli.exits import EXITS  # noqa: PLC0415 - only this page parses this text
+    from coterie.cli.support.exits import EXITS  # noqa: PLC0415 - only this page parses this text
 
     for line in EXITS.splitlines():
         found = re.match(r" +(\d+)  (.*)", line)

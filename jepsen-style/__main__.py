@@ -16,19 +16,17 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-# From a checkout, with any working directory.
-sys.path.insert(1, str(ROOT))
+from coterie.launcher import processes
+from jepsen import nemeses, runner, stock, toxiproxy, workloads
+from jepsen.preload import clock, disk
+from jepsen.runner import Outcome, Plan, Tools
+from jepsen.stock.workloads import WORKLOADS as STOCK
+from jepsen.system import COTERIE, System
+from jepsen.tools import toxiproxy_server
+from jepsen.workloads import Workload
+from jepsen.zoo import serve
 
-from coterie.cli import processes  # noqa: E402
-from jepsen import nemeses, runner, stock, toxiproxy, workloads  # noqa: E402
-from jepsen.preload import clock, disk  # noqa: E402
-from jepsen.runner import Outcome, Plan, Tools  # noqa: E402
-from jepsen.stock.workloads import WORKLOADS as STOCK  # noqa: E402
-from jepsen.system import COTERIE, System  # noqa: E402
-from jepsen.workloads import Workload  # noqa: E402
-from jepsen.zoo import serve  # noqa: E402
-from tests.tools import toxiproxy_server  # noqa: E402
+ROOT = Path(__file__).resolve().parents[1]
 
 STORE = ROOT / "jepsen-style" / "store"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.tools import debian_programs
+from jepsen.tools import debian_programs
 
 if TYPE_CHECKING:
     from playwright.async_api import Page

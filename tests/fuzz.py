@@ -23,21 +23,21 @@ from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
 from coterie.fronts.postgres import sql, values, wire
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import rendering, replies
+from coterie.gateway.auth.jwts import JwtIssuers
+from coterie.gateway.auth.passes import Passes, PassInvalid
+from coterie.gateway.auth.principals import ANYBODY, Principals
 from coterie.gateway.channel import messages as items
-from coterie.gateway.jwts import JwtIssuers
-from coterie.gateway.passes import Passes, PassInvalid
-from coterie.gateway.principals import ANYBODY, Principals
-from coterie.gateway.requests import BodyReader, ParsedRequest, QueryReader
-from coterie.gateway.router import Router
-from coterie.gateway.routes import PathReader, Read, ReadContext, Write
+from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, QueryReader
+from coterie.gateway.operations.route import PathReader, Read, ReadContext, Write
+from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES
-from coterie.http.browsers import refusal
-from coterie.http.heads import BadHead, HeadReader
 from coterie.machine.machine import Machine
-from coterie.replication.handshake import HandshakeRefused, Listener
-from coterie.websocket import BadMessage, FrameReader
+from coterie.net.browsers import refusal
+from coterie.net.heads import BadHead, HeadReader
+from coterie.net.websocket import BadMessage, FrameReader
+from coterie.peers.handshake import HandshakeRefused, Listener
 from coterie.wire import commands
-from tests.replication.test_handshake import NONCE_L, admission
+from tests.peers.test_handshake import NONCE_L, admission
 
 HEADS = (HeadReader(), GoHeads(bytes_max=HEAD_BYTES_MAX, fields_max=HEAD_LINES_MAX))
 ROUTER = Router(

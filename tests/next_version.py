@@ -11,12 +11,13 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest import mock
 
-from coterie.api import levels, limits
+from coterie.api import limits
 from coterie.api.barriers import EnterBarrier
-from coterie.api.base import QueueFull
+from coterie.api.schema import levels
+from coterie.api.schema.base import QueueFull
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.machine.core import Core
-from coterie.machine.sessions import Session
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.sessions import Session
 from coterie.wire import commands
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.fuzz import TARGETS
-from tests.tools.fuzzer import inputs
+from tests.fuzzer import inputs
 
 
 @pytest.mark.parametrize("name", TARGETS)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.gateway.dashboard import FOLDER
+from coterie.gateway.routes.dashboard import FOLDER
 
 ROOT = Path(__file__).parents[1]
 OLDEST_PIP = Path(sys.prefix) / "oldest-pip"

@@ -41,27 +41,28 @@ class Row:
 # The timers of connections are independent of the node.
 TIMERS = (
     "node/driver.py",
-    "replication/transport.py",
-    "http/connection.py",
-    "http/server.py",
+    "peers/transport.py",
+    "net/connection.py",
+    "net/http.py",
     "gateway/exchange.py",
-    "gateway/watchers.py",
-    "fronts/node_client.py",
+    "gateway/events/watchers.py",
+    "fronts/shared/node_client.py",
     "fronts/gohttp/server.py",
     "telemetry/otel.py",
     "client/",
     "cli/",
+    "launcher/",
     "testing/",
 )
 WALL_CLOCKS = (
-    "node/clock.py",
-    "http/dates.py",
+    "host/clock.py",
+    "net/dates.py",
     "telemetry/logs.py",
     "telemetry/otel.py",
     "fronts/sessionqueue.py",
     # The age of files.
-    "gateway/metric_values.py",
-    "cli/backup.py",
+    "gateway/routes/metrics.py",
+    "cli/admin/backup.py",
 )
 # One class in four layers, and the list of private names that they use.
 ENGINE = tuple(
@@ -70,8 +71,8 @@ ENGINE = tuple(
 LOTS = ("app.py", "node/driver.py", "client/", "cli/")
 
 TABLE = (
-    Row("time.monotonic", ("node/clock.py", "cli/"), "import time\ntime.monotonic()"),
-    Row("time.monotonic_ns", ("node/clock.py",), "from time import monotonic_ns as now\nnow()"),
+    Row("time.monotonic", ("host/clock.py", "cli/"), "import time\ntime.monotonic()"),
+    Row("time.monotonic_ns", ("host/clock.py",), "from time import monotonic_ns as now\nnow()"),
     Row("time.perf_counter", ("client/otel.py",), "import time as t\nt.perf_counter()"),
     Row("time.time", WALL_CLOCKS, "from time import time\ntime()"),
     Row("time.time_ns", WALL_CLOCKS, "import time\ntime.time_ns()"),
@@ -84,8 +85,8 @@ TABLE = (
     Row("random.SystemRandom", (), "import random\nrandom.SystemRandom"),
     Row("random.[a-z]*", (), "import random\nrandom.random()"),
     Row("random.[a-z]*", (), "from random import choice"),
-    Row("os.fsync", ("replication/disk.py", "cli/backup.py"), "import os\nos.fsync(1)"),
-    Row("os.fdatasync", ("replication/disk.py",), "from os import fdatasync\nfdatasync(1)"),
+    Row("os.fsync", ("storage/disk.py", "cli/admin/backup.py"), "import os\nos.fsync(1)"),
+    Row("os.fdatasync", ("storage/disk.py",), "from os import fdatasync\nfdatasync(1)"),
     Row("._SyncObj__*", ENGINE, "x._SyncObj__log = 1"),
     Row("._SyncObj__*", ENGINE, "f(x, '_SyncObj__log')"),
     Row("pysyncobj", ("replication/",), "import pysyncobj.node"),
@@ -101,7 +102,7 @@ TABLE = (
     Row(".call_at", TIMERS, "loop.call_at(1, f)"),
     # gateway/replies/ encodes responses.
     Row("aiohttp.web.json_response", (), "from aiohttp import web\nweb.json_response({})"),
-    Row("jwt", ("gateway/jwts.py",), "import jwt"),
+    Row("jwt", ("gateway/auth/jwts.py",), "import jwt"),
 )
 
 # Modules and functions whose results differ between nodes or runs.
@@ -149,8 +150,8 @@ def test_a_planted_name_is_found(row: Row) -> None:
 )
 def test_nondeterminism_is_found_in_the_machine(planted: str) -> None:
     """Clocks, I/O, fractions and the order of sets are not allowed in the state machine."""
-    assert len(list(violations("machine/locks/locks.py", planted))) == 1
-    assert list(violations("gateway/locks.py", planted)) == []
+    assert len(list(violations("machine/primitives/locks/locks.py", planted))) == 1
+    assert list(violations("gateway/routes/locks.py", planted)) == []
 
 
 def test_other_names_of_the_same_spelling_are_allowed() -> None:
@@ -161,7 +162,7 @@ from coterie.machine import jobs
 def f(rng: Random, random, batch):
     rng.random(), random.random(), jobs.random, batch.time.time(), batch.sleep
 """
-    assert list(violations("gateway/jobs.py", innocent)) == []
+    assert list(violations("gateway/routes/jobs.py", innocent)) == []
 
 
 def violations(file: str, source: str) -> Iterator[str]:

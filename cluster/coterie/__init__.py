@@ -7,6 +7,8 @@ The names for users are imported when they are first used.
 
 from __future__ import annotations
 
+from coterie.version import __version__
+
 # Type checkers know this name; importing `typing` would take longer than everything else here.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,8 +28,6 @@ __all__ = [
     "__version__",
     "fencing",
 ]
-
-__version__ = "0.3.0.dev0"
 
 _HOMES = {
     "Client": "coterie.client.aio",

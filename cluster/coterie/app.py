@@ -19,35 +19,36 @@ from urllib.parse import urlsplit
 
 import structlog
 
-from coterie import __version__
-from coterie.api.levels import LevelNotSupported
+from coterie.api.schema.levels import LevelNotSupported
+from coterie.config.certificates import EXPIRES_SOON_S, Certificates, load_all, validity_text
+from coterie.config.secrets import Secrets
+from coterie.config.settings import FRONTS, Config, ConfigError
+from coterie.config.values import Address, reason_of
 from coterie.fronts import registry
-from coterie.fronts.front import FrontContext
-from coterie.fronts.node_client import NodeClient
-from coterie.gateway import metric_values
-from coterie.gateway.access import FrontGuard
-from coterie.gateway.passes import derived_key
-from coterie.gateway.principals import Principals, rights_of
+from coterie.fronts.shared.front import FrontContext
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.gateway.auth.access import FrontGuard
+from coterie.gateway.auth.passes import derived_key
+from coterie.gateway.auth.principals import Principals, rights_of
+from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
+from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
+from coterie.host.memory import available_bytes, used_bytes
 from coterie.node import storage
-from coterie.node.certificates import EXPIRES_SOON_S, Certificates, load_all, validity_text
-from coterie.node.clock import SKEW_MS_MAX, monotonic, wall_ms
-from coterie.node.config import FRONTS, Address, Config, ConfigError, reason_of
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
-from coterie.node.memory import available_bytes, used_bytes
-from coterie.node.secrets import Secrets
 from coterie.node.settings import NodeSettings
-from coterie.replication.disk import DiskFailed, DiskLocked, OsDisk
 from coterie.replication.engine import EngineSettings, check_library, use_clock
 from coterie.replication.guard import EngineFault
-from coterie.replication.identity import Identity, IdentityMismatch
-from coterie.replication.journal import JournalCorrupt
-from coterie.replication.snapshots import ForkDumper, SnapshotCorrupt
+from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
+from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.journal import JournalCorrupt
+from coterie.storage.snapshots import ForkDumper, SnapshotCorrupt
 from coterie.telemetry import logs
+from coterie.version import __version__
 
 if TYPE_CHECKING:
-    from coterie.gateway.jwts import JwtIssuers
+    from coterie.gateway.auth.jwts import JwtIssuers
     from coterie.telemetry.otel import Exporter
 
 # Exit codes, the last three as in sysexits.h: invalid settings; unusable data folder; internal
@@ -168,9 +169,9 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         ),
     )
     engine = driver.node.engine
-    gateway.metrics.watch(lambda: metric_values.storage_metrics(engine, config.data))
+    gateway.metrics.watch(lambda: metrics.storage_metrics(engine, config.data))
     if certificates:
-        gateway.metrics.watch(lambda: metric_values.certificate_metrics(certificates))
+        gateway.metrics.watch(lambda: metrics.certificate_metrics(certificates))
 
     def sign_in(token: str) -> NodeClient:
         """Return the client of a PostgreSQL user, whose password is an access token."""
@@ -339,7 +340,7 @@ def _jwt_issuers(config: Config) -> JwtIssuers | None:
     if config.jwt_keys is None:
         return None
     try:
-        from coterie.gateway.jwts import JwtIssuers
+        from coterie.gateway.auth.jwts import JwtIssuers
     except ImportError as error:
         cure = "install them with: pip install 'coterie[jwt]'"
         raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {cure}"]) from error

@@ -3,7 +3,7 @@
 Creates valid and corrupted histories from one seed, and checks each by `jepsen.linearizable` and by
 Porcupine (`jepsen-style/porcupine`, a Go program).
 
-    PYTHONPATH=jepsen-style python -m jepsen.crosscheck --histories 10000 --seed 1
+    python -m jepsen.crosscheck --histories 10000 --seed 1
 """
 
 from __future__ import annotations

@@ -30,9 +30,9 @@ import aiohttp
 import msgspec
 
 import coterie
-from coterie.cli import processes
-from coterie.cli.local import HOST, LocalCluster, LocalMember, as_toml
-from coterie.node.config import Address
+from coterie.config.values import Address
+from coterie.launcher import processes
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, as_toml
 from jepsen.ports import claimed_ports
 from jepsen.preload.clock import NodeClock, clear_after
 from jepsen.preload.disk import NodeDisk

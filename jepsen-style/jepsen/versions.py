@@ -15,7 +15,7 @@ Change = tuple[str, str, str]
 """A file, a text in it, and its replacement."""
 
 LATER: tuple[Change, ...] = (
-    ("api/levels.py", "\nLEVEL = 2\n", "\nLEVEL = 3\n"),
+    ("api/schema/levels.py", "\nLEVEL = 2\n", "\nLEVEL = 3\n"),
     # A new field of a command and of an outcome.
     (
         "api/locks.py",
@@ -50,7 +50,7 @@ class GrantedLock(""",
 class GrantedLock(""",
     ),
     (
-        "machine/locks/locks.py",
+        "machine/primitives/locks/locks.py",
         "return LockReleased(name)",
         "return LockReleased(name, command.reason)",
     ),
@@ -61,7 +61,7 @@ class GrantedLock(""",
         "WAITERS_PER_SEMAPHORE_MAX = {1: 10_000, 3: 100}",
     ),
     (
-        "machine/semaphores.py",
+        "machine/primitives/semaphores.py",
         """if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
             return QueueFull("waiters of a semaphore", limits.WAITERS_PER_SEMAPHORE_MAX)""",
         """if len(semaphore.queue) >= (most := core.at_level(limits.WAITERS_PER_SEMAPHORE_MAX)):
@@ -72,7 +72,7 @@ class GrantedLock(""",
 
 DAMAGED: tuple[Change, ...] = (
     (
-        "machine/tokens.py",
+        "machine/kernel/tokens.py",
         "        return self.last\n",
         "        self.last += 100 <= self.last < 120\n        return self.last\n",
     ),

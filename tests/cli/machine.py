@@ -21,7 +21,7 @@ from click.testing import CliRunner
 
 from coterie.cli import main
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.node.clock import monotonic
+from coterie.host.clock import monotonic
 from coterie.testing.local_node import LocalNode
 
 STARTS_WITHIN_S = 10.0

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from coterie.cli import PRIMITIVES, main
-from coterie.cli.verbs import PrimitiveCommand
+from coterie.cli.support.verbs import PrimitiveCommand
 from tests.cli.machine import Shell, serving
 
 
@@ -35,7 +35,7 @@ def test_the_examples_of_a_primitive_work(name: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["explain", "batch"])
 def test_the_examples_of_explain_and_batch_work(name: str, shell: Shell) -> None:
     """With a session, and a lock that another session holds."""
-    verb = importlib.import_module(f"coterie.cli.{name}").VERB
+    verb = importlib.import_module(f"coterie.cli.primitives.{name}").VERB
     shell.line("OTHER=$(coterie sessions open -o name)")
     shell.line("coterie locks acquire orders --session $OTHER")
     shell.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
@@ -53,7 +53,7 @@ ENDING = {"watch": "--after 1 --count 1", "top": "--count 1", "bench": "--durati
 @pytest.mark.parametrize("name", ["status", "transfer", "top", "watch", "bench", "doctor"])
 def test_the_examples_of_reading_commands_work(name: str, shell: Shell) -> None:
     """With some events, a limit, and the address of this cluster."""
-    epilog = importlib.import_module(f"coterie.cli.{name}").EPILOG
+    epilog = main.get_command(click.Context(main), name).epilog
     lines = [line.strip() for line in epilog.splitlines() if line.startswith("  coterie ")]
     assert lines
     shell.line("SESSION=$(coterie sessions open -o name)")
@@ -76,7 +76,7 @@ def test_the_examples_of_wrapper_commands_work(name: str, shell: Shell, tmp_path
         (tmp_path / program).write_text('#!/bin/sh\nexec test "$COTERIE_TOKEN" -gt 0\n')
         (tmp_path / program).chmod(0o755)
     (tmp_path / "Makefile").write_text("deploy test:\n\ttest $(COTERIE_TOKEN) -gt 0\n")
-    lines = importlib.import_module(f"coterie.cli.{name}").EPILOG.splitlines()
+    lines = main.get_command(click.Context(main), name).epilog.splitlines()
     shell.line("SESSION=$(coterie sessions open -o name)")
     shell.line("coterie resources issue gpus gpu-1 --data /dev/gpu1 --session $SESSION")
     shell.line("coterie resources issue phones pixel-7 --session $SESSION")

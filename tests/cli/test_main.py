@@ -12,10 +12,10 @@ import pytest
 from click.testing import CliRunner
 
 from coterie import __version__
+from coterie.api.schema.durations import spell
 from coterie.cli import COMMANDS, main
-from coterie.cli.options import Duration, EndpointList
-from coterie.cli.rendering import cell_of, detail, heading_of, rows, table
-from coterie.durations import spell
+from coterie.cli.support.options import Duration, EndpointList
+from coterie.cli.support.rendering import cell_of, detail, heading_of, rows, table
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ
 

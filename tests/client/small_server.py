@@ -14,7 +14,7 @@ from typing import Any, Self
 
 from aiohttp import web
 
-from coterie.durations import ms_of
+from coterie.api.schema.durations import ms_of
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Gate = Callable[[str], Awaitable[web.Response | None]]

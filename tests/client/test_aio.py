@@ -12,10 +12,10 @@ import trustme
 from aiohttp import web
 from msgspec.structs import replace
 
-from coterie.client import base_client, transport
 from coterie.client.aio import Client
-from coterie.client.clock import now_ms
-from coterie.client.core import Policy
+from coterie.client.rpc import connection, transport
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, Definite, Indefinite, NoLeader, Refused, Timeout
 from tests.client.small_server import Gate, SmallServer, problem
 
@@ -354,7 +354,7 @@ async def test_closing_does_not_wait_long_for_background_tasks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """They are cancelled after a few seconds."""
-    monkeypatch.setattr(base_client, "CLOSE_TIMEOUT_MS", 10)
+    monkeypatch.setattr(connection, "CLOSE_TIMEOUT_MS", 10)
 
     async def hours() -> None:
         try:

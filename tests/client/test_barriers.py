@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from coterie import Client, LockLost, SyncClient
-from coterie.client.core import Request, Response
 from coterie.client.refusals import BarrierIncomplete
+from coterie.client.rpc.retry import Request, Response
 from coterie.testing.served_node import running_node
 
 

@@ -11,11 +11,11 @@ import pytest
 
 from coterie.api.sessions import OpenSession
 from coterie.client.aio import Client
-from coterie.client.backoff import Backoff
-from coterie.client.blocking import BlockingClient
-from coterie.client.core import Call, Endpoints, Failed, Policy, Request, Send
 from coterie.client.jobs import Worker
-from coterie.client.watching import Event, Resync
+from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.blocking import BlockingClient
+from coterie.client.rpc.events import Event, Resync
+from coterie.client.rpc.retry import Call, Endpoints, Failed, Policy, Request, Send
 from coterie.errors import Definite, Indefinite, LockLost, Overloaded, WrongCluster
 from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from coterie.api.levels import LEVEL
+from coterie.api.schema.levels import LEVEL
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
 from coterie.client.session import Session

@@ -36,8 +36,8 @@ def test_the_sdk_needs_only_aiohttp_and_msgspec() -> None:
     """And no other package of the server."""
     loaded = loaded_by("from coterie import Client, SyncClient, LockLost, fencing")
     assert not loaded & set(NOT_OURS)
-    rooms = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
-    assert rooms == {"api", "client", "durations", "errors", "fencing", "keepalive", "websocket"}
+    packages = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
+    assert packages == {"api", "client", "errors", "fencing", "net", "version"}
 
 
 @pytest.mark.parametrize("name", coterie.__all__)

@@ -10,14 +10,15 @@ from typing import Any
 
 import pytest
 
-from coterie.client import channel, core, fifos, holdings, transport
+from coterie.client import fifos, holdings
 from coterie.client.aio import Client
-from coterie.client.core import Policy
+from coterie.client.rpc import channel, retry, transport
+from coterie.client.rpc.events import Event
+from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
-from coterie.client.watching import Event
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.http.connection import Connection
-from coterie.keepalive import keep_alive
+from coterie.net.connection import Connection
+from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
 from tests.polling import until
@@ -88,7 +89,7 @@ async def test_a_job_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next request has the same key, and gets the same job."""
-    monkeypatch.setattr(core, "POLL_MS_MOST", 100)
+    monkeypatch.setattr(retry, "POLL_MS_MOST", 100)
     waiting = asyncio.create_task(far.tube("mail").reserve(wait="1h"))
     await until(lambda: node.parked == 1)
     proxy.forget()
@@ -162,7 +163,7 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
     monkeypatch.setattr(channel, "keep_alive", kept)
     async with Client(node.http, policy=PATIENT) as client:
         await client.cluster()
-        await client.call(core.Request("GET", "/readyz"))  # Not on the channel.
+        await client.call(retry.Request("GET", "/readyz"))  # Not on the channel.
         assert len(ends) == 4
         for end in ends:
             idle_s = end.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)

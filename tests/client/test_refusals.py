@@ -7,7 +7,7 @@ import pytest
 from coterie import errors
 from coterie.api.problems import KINDS
 from coterie.client import refusals
-from coterie.client.core import error_of
+from coterie.client.rpc.retry import error_of
 from coterie.gateway.replies import REASONS
 
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from coterie.client import service
 from coterie.client.aio import Client
-from coterie.client.core import Request
 from coterie.client.holdings import HeldBySession
+from coterie.client.rpc.retry import Request
 from coterie.client.session import Session
+from coterie.client.workers import service
 from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.network import Proxy

@@ -13,16 +13,17 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.client import base_client, fifos, holdings
+from coterie.client import fifos, holdings
 from coterie.client.aio import Client
-from coterie.client.base_session import LocalLock
-from coterie.client.clock import now_ms
-from coterie.client.core import Policy, Request, new_key
 from coterie.client.fifos import Turn
-from coterie.client.held import Acquirable
 from coterie.client.holdings import Locks, Units
+from coterie.client.leases.held import Acquirable
+from coterie.client.leases.renewer import LeaseRenewer
+from coterie.client.leases.session import LocalLock
 from coterie.client.refusals import LockHeld
-from coterie.client.renewer import LeaseRenewer
+from coterie.client.rpc import connection
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.retry import Policy, Request, new_key
 from coterie.client.session import Session
 from coterie.errors import Indefinite, LockLost
 from coterie.testing import VirtualCluster
@@ -938,7 +939,7 @@ async def test_a_lost_session_is_closed_after_the_outage(
     server: SmallServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster's clock stands still during the outage, so its TTL would start again."""
-    monkeypatch.setattr(base_client, "CLOSE_PAUSE_S", 0.01)
+    monkeypatch.setattr(connection, "CLOSE_PAUSE_S", 0.01)
 
     async def no_leader(_: str) -> web.Response:
         return problem(503, "no_leader")

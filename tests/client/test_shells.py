@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.api.base import Command
 from coterie.api.jobs import BuryJob, DeleteJob, ReleaseJob
+from coterie.api.schema.base import Command
 from coterie.client import aio
 from coterie.client.refusals import (
     BadRequest,
@@ -24,7 +24,7 @@ from coterie.client.refusals import (
     SemaphoreFull,
     SemaphoreInUse,
 )
-from coterie.client.watching import Event
+from coterie.client.rpc.events import Event
 from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client

@@ -19,7 +19,7 @@ from typing import TypeVar
 import pytest
 
 from coterie.client.aio import Client
-from coterie.client.clock import now_ms
+from coterie.client.rpc.clock import now_ms
 from coterie.client.sync import SyncClient, SyncSession
 from coterie.client.sync.portal import Portal
 from coterie.errors import LockLost
@@ -443,7 +443,7 @@ warnings.filterwarnings("ignore", "'asyncio.*[Pp]olicy' is deprecated", Deprecat
 import uvloop
 asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
 from coterie import Definite, SyncClient
-from coterie.client.core import Policy
+from coterie.client.rpc.retry import Policy
 for _ in range(3):
     with SyncClient("127.0.0.1:1", policy=Policy(attempts_max=1)) as client:
         try:

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from coterie.gateway.dashboard import FOLDER
-from coterie.gateway.principals import Principals
+from coterie.gateway.auth.principals import Principals
+from coterie.gateway.routes.dashboard import FOLDER
 from tests.dashboard import tools
 from tests.dashboard.shop import PAGES
 from tests.docs.pages import PAGES as DOCS

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from coterie.gateway import openapi
-from coterie.gateway.dashboard import FOLDER
+from coterie.gateway.openapi import document as openapi
+from coterie.gateway.routes.dashboard import FOLDER
 from coterie.gateway.server import NATIVE_ROUTES
-from tests.tools.debian_programs import TOOLS
+from jepsen.tools.debian_programs import TOOLS
 
 HERE = Path(__file__).parent
 VENDORED = {

@@ -9,8 +9,9 @@ from typing import Any
 
 import yaml
 
-from coterie.node import config
-from coterie.node.config import Config
+from coterie.config import settings
+from coterie.config.loading import OTHER_VARIABLES, load
+from coterie.config.settings import ENVIRONMENT_PREFIX, Config
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -19,8 +20,8 @@ SECRET = "a secret that is long enough"
 VARIABLE = re.compile(r"\bCOTERIE_[A-Z0-9_]+\b")
 
 SETTINGS = frozenset(
-    config.ENVIRONMENT_PREFIX + name
-    for name in (*(entry.key.upper() for entry in config.SETTINGS), *config.OTHER_VARIABLES)
+    ENVIRONMENT_PREFIX + name
+    for name in (*(entry.key.upper() for entry in settings.SETTINGS), *OTHER_VARIABLES)
 )
 
 
@@ -38,7 +39,7 @@ def document(file: Path) -> dict[str, Any]:
 
 def node_of(environ: Mapping[str, str]) -> Config:
     """Return the settings of a node with these environment variables. Raises ConfigError."""
-    return config.load({}, environ)
+    return load({}, environ)
 
 
 def dockerfile() -> list[tuple[str, str]]:

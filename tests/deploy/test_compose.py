@@ -13,7 +13,7 @@ from typing import Any, Literal
 import msgspec
 import pytest
 
-from coterie.node.certificates import load_all
+from coterie.config.certificates import load_all
 from tests.deploy.files import DEPLOY, ROOT, SECRET, document, image_environ, node_of
 
 NODES = ("n1", "n2", "n3")
@@ -189,7 +189,7 @@ def test_each_node_can_have_certificates(plain: Project, tmp_path: Path) -> None
 
 
 def test_toxiproxy_has_the_version_of_the_tests(proxied: Project) -> None:
-    from tests.tools.toxiproxy_server import VERSION
+    from jepsen.tools.toxiproxy_server import VERSION
 
     assert proxied.services["toxiproxy"].image.endswith(f":{VERSION}")
     assert proxied.configs["links"].file == "./toxiproxy.json"

@@ -15,7 +15,7 @@ from types import ModuleType
 import aiohttp
 import pytest
 
-from coterie.cli.local import HOST
+from coterie.launcher.cluster import HOST
 from jepsen.ports import claimed_ports
 from jepsen.progress import progress, until
 from tests.cli.running import clean_environ, coterie, finish

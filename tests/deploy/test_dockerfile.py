@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from coterie.cli.serve import command
+from coterie.cli.admin.serve import command
 from tests.deploy.files import DEPLOY, ROOT, SECRET, dockerfile, image_environ, node_of
 
 
@@ -84,7 +84,7 @@ def test_the_health_check_is_a_valid_route() -> None:
     program = json.loads(check[check.index("CMD") + 3 :])
     assert program[0] == "python" and "http{s}://127.0.0.1:7101/readyz" in program[2]
     compile(program[2], "healthcheck", "exec")
-    assert 'path="/readyz"' in (ROOT / "cluster/coterie/gateway/health.py").read_text(
+    assert 'path="/readyz"' in (ROOT / "cluster/coterie/gateway/routes/health.py").read_text(
         encoding="utf-8"
     )
 

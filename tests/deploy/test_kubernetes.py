@@ -13,11 +13,11 @@ import pytest
 import yaml
 
 import coterie
-from coterie.cli.serve import command
-from coterie.node import config
-from coterie.node.config import ConfigError
+from coterie.cli.admin.serve import command
+from coterie.config.settings import ConfigError
+from coterie.config.values import SECRET_LENGTH_MIN
+from jepsen.tools import debian_programs
 from tests.deploy.files import DEPLOY, KUBERNETES, SECRET, document, documents, node_of
-from tests.tools import debian_programs
 
 # The oldest supported version, and the newest one of the library.
 VERSIONS = ("1.31", kubernetes_validate.latest_version())
@@ -269,7 +269,7 @@ def test_only_peers_can_connect_to_peers() -> None:
 def test_the_example_secret_is_refused() -> None:
     """The node reports that it must be replaced."""
     value = kind("Secret")["stringData"]["secret"]
-    assert len(value) < config.SECRET_LENGTH_MIN
+    assert len(value) < SECRET_LENGTH_MIN
     with pytest.raises(ConfigError, match="secret"):
         node_of(environ_of(0) | {"COTERIE_SECRET": value})
 

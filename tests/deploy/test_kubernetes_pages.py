@@ -19,8 +19,8 @@ import aiohttp
 import pytest
 
 from coterie import Client
-from coterie.cli.local import HOST
-from coterie.gateway.principals import root_token
+from coterie.gateway.auth.principals import root_token
+from coterie.launcher.cluster import HOST
 from jepsen.ports import claimed_ports
 from jepsen.progress import until
 from tests.cli.running import clean_environ, coterie, finish

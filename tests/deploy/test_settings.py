@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from coterie.node import config
-from coterie.node.config import Address
+from coterie.config.loading import load
+from coterie.config.settings import DEFAULTS, FRONTS
+from coterie.config.values import Address
+from jepsen.tools import debian_programs
 from tests.deploy.files import DEPLOY, ROOT, SETTINGS, VARIABLE, document, every_file
-from tests.tools import debian_programs
 
 METRIC = re.compile(r"\b(?:coterie_(?!node\b)[a-z0-9_]+|process_[a-z_]+)\b")
-PORTS = {config.DEFAULTS["http"].port, config.DEFAULTS["listen"].port}
+PORTS = {DEFAULTS["http"].port, DEFAULTS["listen"].port}
 
 
 @pytest.mark.parametrize("file", every_file(), ids=lambda file: file.name)
@@ -32,7 +33,7 @@ def test_the_documentation_has_the_right_ports() -> None:
     text = (DEPLOY / "README.md").read_text(encoding="utf-8")
     for port in PORTS:
         assert f"| {port} |" in text
-    for front in config.FRONTS:
+    for front in FRONTS:
         assert f"front_{front.replace('-', '_')}" in text
 
 
@@ -56,7 +57,7 @@ def known_metrics() -> set[str]:
 
     known = {f"coterie_machine_{field}" for field in Counts.__struct_fields__}
     known |= {f"coterie_node_{field}_total" for field in Counters.__dataclass_fields__}
-    for place in ("gateway/metric_values.py", "telemetry/metrics.py"):
+    for place in ("gateway/routes/metrics.py", "telemetry/metrics.py"):
         tree = ast.parse((ROOT / "cluster" / "coterie" / place).read_text(encoding="utf-8"))
         names = {
             node.value
@@ -120,7 +121,7 @@ def test_links_of_the_documentation_are_valid() -> None:
 
 def test_the_example_settings_are_valid() -> None:
     """With a secret, coterie.toml is complete."""
-    node = config.load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
+    node = load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
     assert node.http.port in PORTS and node.listen.port in PORTS
     assert len(node.peers) == 2 and node.node not in node.peers
     assert all(

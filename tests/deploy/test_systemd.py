@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from coterie import app
-from coterie.cli import backup
-from coterie.cli.serve import command
-from coterie.node import config
+from coterie.cli.admin import backup
+from coterie.cli.admin.serve import command
+from coterie.config.loading import load
+from coterie.config.settings import DEFAULTS
 from tests.deploy.files import DEPLOY
 
 UNIT = DEPLOY / "coterie.service"
@@ -85,7 +86,7 @@ def test_the_command_of_the_backup_service_is_valid() -> None:
 
 def test_the_data_folder_is_that_of_the_unit() -> None:
     """Other users cannot read it."""
-    node = config.load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
+    node = load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
     assert str(node.data) == f"/var/lib/{service()['StateDirectory']}"
     assert service()["StateDirectoryMode"] == "0700"
 
@@ -93,7 +94,7 @@ def test_the_data_folder_is_that_of_the_unit() -> None:
 def test_the_stop_timeout_is_long_enough() -> None:
     """And the signal is the one for a graceful stop."""
     assert service()["KillSignal"] == "SIGTERM"
-    drain_ms = config.DEFAULTS["drain_timeout_ms"]
+    drain_ms = DEFAULTS["drain_timeout_ms"]
     assert int(service()["TimeoutStopSec"]) * 1000 > drain_ms + 2_000
 
 

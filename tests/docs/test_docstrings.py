@@ -20,7 +20,7 @@ import pytest
 
 import coterie as package
 from coterie import testing
-from coterie.client.lease import Lease
+from coterie.client.leases.lease import Lease
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import pages, text_of
 from tests.test_fencing import Bucket
@@ -117,7 +117,8 @@ async def test_examples_with_processes(tmp_path_factory: pytest.TempPathFactory)
 
 
 def is_asyncio(name: str) -> bool:
-    return WITH_EXAMPLES[name].__module__.rpartition(".")[0] == "coterie.client"
+    module = WITH_EXAMPLES[name].__module__
+    return module.startswith("coterie.client.") and not module.startswith("coterie.client.sync")
 
 
 async def run(name: str, names: dict[str, Any]) -> None:

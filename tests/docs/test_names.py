@@ -6,8 +6,9 @@ import inspect
 import re
 from functools import cache
 
-from coterie.client import aio, elections, fifos, holdings, jobs, rooms, semaphores, session, tasks
+from coterie.client import aio, fifos, holdings, jobs, rooms, semaphores, session, tasks
 from coterie.client.sync import SyncClient, SyncSession
+from coterie.client.workers import elections
 from tests.docs.pages import PAGES, ROOT
 
 # Classes by the names of variables in the examples.

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from coterie.client.refusals import REFUSALS
-from coterie.node.config import Config
+from coterie.config.settings import Config
 from tests.docs.pages import ELSEWHERE, ROOT, blocks_of, commands_of, pages, text_of
 
 DOCS = ROOT / "docs"
@@ -48,7 +48,7 @@ NOT_RUN = {
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 2,  # the examples run in a cluster without access control, and without Kubernetes
     "primitives/sessions.md": 1,  # restarts a worker that was killed
-    # needs data of the original system; tests/cli/test_importing.py has examples
+    # needs data of the original system; tests/cli/importing/test_importing.py has examples
     "migration/ticketd.md": 1,
     "migration/sync.md": 1,
     "migration/session-queue.md": 1,

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 import aiohttp
 import yarl
 
-from coterie.fronts.front import Front, FrontServer
+from coterie.fronts.shared.front import Front, FrontServer
 from tests.polling import until
 
 HOST = "127.0.0.1"

@@ -25,8 +25,8 @@ from pathlib import Path
 
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
 from coterie.testing.local_node import LocalNode
+from jepsen.tools import debian_programs
 from tests.fronts.context import context_of
-from tests.tools import debian_programs
 
 PATIENCE_S = 20.0
 # Tubes that the control connection watches always exist, and may be paused.

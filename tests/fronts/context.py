@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from coterie.fronts.front import FrontContext
-from coterie.fronts.node_client import TIMEOUT_S, NodeClient
+from coterie.fronts.shared.front import FrontContext
+from coterie.fronts.shared.node_client import TIMEOUT_S, NodeClient
 from coterie.node.api import NodeApi
 
 WALL_MS = 1_700_000_000_000

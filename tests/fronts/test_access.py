@@ -10,12 +10,12 @@ import pytest
 
 from coterie.api.access import SetRole
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
-from coterie.fronts.node_client import NodeClient
 from coterie.fronts.postgres.front import PostgresFront
 from coterie.fronts.postgres.functions import parse_columns
 from coterie.fronts.sessionlock.http import SessionLockFront
-from coterie.gateway.access import FrontGuard
-from coterie.gateway.principals import Principals, rights_of, root_token
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.gateway.auth.access import FrontGuard
+from coterie.gateway.auth.principals import Principals, rights_of, root_token
 from coterie.testing.local_node import LocalNode
 from tests.fronts.asking import asking, started
 from tests.fronts.beanstalkd_client import BeanstalkClient

@@ -20,7 +20,7 @@ from coterie.api.sessions import KeepAliveMany
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts.beanstalkd.connection import SAFETY_MARGIN_MS
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
-from coterie.fronts.sessions import TTL_MS
+from coterie.fronts.shared.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
 from tests.fronts.asking import started
 from tests.fronts.beanstalkd_client import BeanstalkClient

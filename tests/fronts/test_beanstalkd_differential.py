@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from jepsen.tools import debian_programs
 from tests.fronts import beanstalkd_differential
 from tests.fronts.beanstalkd_differential import Side
-from tests.tools import debian_programs
 
 # Two of them sleep.
 SEEDS = tuple(number for number in range(1, 40) if number % 8 or number in {8, 16})

@@ -28,7 +28,7 @@ from coterie.fronts.goyaad.rpc import (
     RpcReader,
     RpcWriter,
 )
-from coterie.fronts.sessions import TTL_MS
+from coterie.fronts.shared.sessions import TTL_MS
 from coterie.testing.local_node import LocalNode
 from tests.fronts.context import WALL_MS, context_of
 from tests.fronts.goyaad_client import SECOND_NS, GoyaadClient, RpcError

@@ -15,9 +15,9 @@ from coterie.fronts.gob.decoder import Decoder
 from coterie.fronts.gob.kinds import BOOL, BYTES, INT, STRING, UINT, Kind, Struct
 from coterie.fronts.gob.messages import Messages
 from coterie.fronts.goyaad.rpc import JOB
+from jepsen.tools import go_programs
 from tests.fronts.goyaad_client import GoyaadClient, RpcError
 from tests.fronts.test_goyaad import Place, place
-from tests.tools import go_programs
 
 __all__ = ["place"]
 

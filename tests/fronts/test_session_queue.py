@@ -22,9 +22,9 @@ from pysyncobj import syncobj
 
 from coterie.api import limits
 from coterie.api.rooms import DeleteRoom, JoinRoom, RoomView, SetRoom
+from coterie.config.loading import load
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts import sessionqueue
-from coterie.fronts.node_client import NodeClient
 from coterie.fronts.sessionqueue import (
     CHECK_EVERY_MS,
     ROOM,
@@ -35,15 +35,15 @@ from coterie.fronts.sessionqueue import (
     status_of,
     verify,
 )
-from coterie.gateway import passes
-from coterie.node import config
-from coterie.node.clock import wall_ms
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.gateway.auth import passes
+from coterie.host.clock import wall_ms
 from coterie.testing.local_node import LocalNode
+from jepsen.tools import go_programs
 from tests.fronts.asking import FrontClient, asking
 from tests.fronts.context import context_of
 from tests.gateway.solo_node import SoloNode
 from tests.polling import until
-from tests.tools import go_programs
 from tests.walks import scaled
 
 KEY = b"secret"
@@ -522,7 +522,7 @@ class TestCluster:
             "ACTIVE_WINDOW_COUNT": "2000000",
         }
         for secret, key in (("secret", KEY), ("", None)):
-            settings = config.load({"node": "n1", "data": "d"}, environ | {"JWT_SECRET": secret})
+            settings = load({"node": "n1", "data": "d"}, environ | {"JWT_SECRET": secret})
             node = LocalNode()
             made = sessionqueue.make(settings, context_of(node, wall_ms=wall))
             async with asking(made, node) as api:

@@ -20,7 +20,6 @@ from hypothesis import strategies as st
 from pysyncobj import syncobj
 
 from coterie.api import limits
-from coterie.api.base import Command
 from coterie.api.fifos import (
     AwaitTurn,
     CreateFifo,
@@ -30,10 +29,11 @@ from coterie.api.fifos import (
     JoinFifo,
     LeaveFifo,
 )
+from coterie.api.schema.base import Command
+from coterie.config.loading import load
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts import sync
 from coterie.fronts.sync import SyncFront, parse_uuid
-from coterie.node import config
 from coterie.testing.local_node import LocalNode
 from tests.fronts.asking import FrontClient, asking
 from tests.fronts.context import context_of
@@ -659,7 +659,7 @@ class TestCluster:
         """With `front_sync_strict`."""
         node = LocalNode()
         flags = {"node": "n1", "data": "d", "front_sync": "127.0.0.1:0", "front_sync_strict": "on"}
-        front = sync.make(config.load(flags, {}), context_of(node))
+        front = sync.make(load(flags, {}), context_of(node))
         async with asking(front, node) as api:
             assert (await api.get("/fifo/new?wait_timeout=1d")).status == 400
 

@@ -15,7 +15,7 @@ import yarl
 from pysyncobj import syncobj
 
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.node.clock import monotonic
+from coterie.host.clock import monotonic
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.solo_node import SoloNode

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 import yarl
 
-from coterie.gateway.example_requests import EXAMPLES
-from coterie.gateway.examples import ExampleRequest
+from coterie.gateway.openapi.example_requests import EXAMPLES
+from coterie.gateway.openapi.examples import ExampleRequest
 from tests.gateway.conftest import Api, ApiResponse
 
 

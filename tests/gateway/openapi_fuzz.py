@@ -15,7 +15,7 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.local import LocalCluster, members_on_free_ports
+from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 
 ROOT = Path(__file__).parents[2]
 PHASES = "examples,coverage,fuzzing"

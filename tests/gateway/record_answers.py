@@ -16,13 +16,13 @@ from unittest.mock import patch
 import aiohttp
 import msgspec
 
-import coterie.gateway.examples
+import coterie.gateway.openapi.examples
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api
 from tests.gateway.example_runner import run_examples
 
-FILE = Path(coterie.gateway.examples.__file__).with_name("answers.json")
+FILE = Path(coterie.gateway.openapi.examples.__file__).with_name("answers.json")
 
 
 async def record() -> bytes:

@@ -7,13 +7,13 @@ import random
 from pathlib import Path
 
 from coterie.node.node import Node
-from coterie.node.restoring import RestoreOptions
+from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import NodeSettings
-from coterie.replication.admission import Admission
-from coterie.replication.disk import OsDisk
+from coterie.peers.admission import Admission
 from coterie.replication.engine import use_clock
-from coterie.replication.identity import Identity
-from coterie.replication.snapshots import InlineDumper
+from coterie.storage.disk import OsDisk
+from coterie.storage.identity import Identity
+from coterie.storage.snapshots import InlineDumper
 
 STEP_MS = 125
 """Exact as a float, so that durations are exact."""

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 
 from coterie.machine.machine import Machine
-from coterie.replication.backups import BackupReader
+from coterie.storage.backups import BackupReader
 from coterie.wire import snapshot
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode

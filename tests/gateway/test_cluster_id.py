@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from coterie import websocket
 from coterie.api.channel import JSON, PATH
+from coterie.net import websocket
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
 

@@ -15,12 +15,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from coterie.api.locks import AcquireLock, ReleaseLock
-from coterie.api.operations import BODY_BYTES_MAX
+from coterie.api.schema.operations import BODY_BYTES_MAX
 from coterie.api.sessions import OpenSession
 from coterie.errors import NoLeader, Overloaded, Timeout
 from coterie.gateway import exchange
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.http import connection
+from coterie.net import connection
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.conftest import Api, MakeApi

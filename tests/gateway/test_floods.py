@@ -13,8 +13,8 @@ import pytest
 from coterie.fronts.gohttp import server as go_server
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse
 from coterie.fronts.gohttp.server import GoServer
-from coterie.fronts.tcp import ClientReader, TcpServer
-from coterie.http.limits import BUFFERS
+from coterie.fronts.shared.tcp import ClientReader, TcpServer
+from coterie.net.limits import BUFFERS
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
 

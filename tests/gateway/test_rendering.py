@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coterie.api.operations import TokenChecked
+from coterie.api.schema.operations import TokenChecked
 from coterie.gateway import rendering
 from coterie.gateway.replies import Problem, Response
 

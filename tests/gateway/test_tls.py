@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from coterie import Client
-from coterie.gateway.principals import Principals, root_token
+from coterie.config.certificates import ApiCertificates
+from coterie.config.loading import load
+from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.http.tls import TlsConnection
-from coterie.node.certificates import ApiCertificates
-from coterie.node.config import load
+from coterie.net.tls import TlsConnection
 from coterie.testing.local_node import LocalNode
 
 HOST = "127.0.0.1"

@@ -24,13 +24,13 @@ from typing import Any
 
 import aiohttp
 
-from coterie.cli import processes
-from coterie.cli.local import HOST, LocalCluster, LocalMember, as_toml
 from coterie.client.aio import Client
-from coterie.client.core import Policy, path_of
 from coterie.client.responses import ClusterState
+from coterie.client.rpc.retry import Policy, path_of
+from coterie.config.values import Address
 from coterie.errors import CoterieError
-from coterie.node.config import Address
+from coterie.launcher import processes
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, as_toml
 from jepsen.ports import claimed_ports
 from jepsen.progress import STILL_S, progress, until
 from tests.cli.running import clean_environ, finish

@@ -13,7 +13,7 @@ from typing import Any
 
 import aiohttp
 
-from coterie.node.config import Address
+from coterie.config.values import Address
 from jepsen.progress import progress, until
 from tests.integration.cluster import Cluster, Reply
 

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Self
 
 from coterie.client.aio import Client
-from coterie.client.core import Policy, path_of
+from coterie.client.rpc.retry import Policy, path_of
 from coterie.errors import Refused
 from jepsen.progress import progress, until
 from tests.integration.cluster import CALL_S, NAMES, Cluster, Reply

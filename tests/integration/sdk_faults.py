@@ -1,6 +1,6 @@
 """Measure how faults of a cluster affect users of the SDK.
 
-    PYTHONPATH=jepsen-style python -m tests.integration.sdk_faults --rounds 20
+    python -m tests.integration.sdk_faults --rounds 20
 
 prints two tables. The first one has the exceptions for each fault and client. The second one has
 the safety margins: the time from the last moment at which a program could rely on a lock until the
@@ -28,7 +28,7 @@ import msgspec
 from aiohttp import web
 
 from coterie.client.aio import Client
-from coterie.client.clock import now_ms
+from coterie.client.rpc.clock import now_ms
 from tests.integration.cluster import NAMES, Cluster, started
 
 REPOSITORY = Path(__file__).parents[2]

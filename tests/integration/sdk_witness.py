@@ -18,7 +18,7 @@ import threading
 from typing import Any
 
 from coterie import Client, CoterieError, LockLost, SyncClient
-from coterie.client.clock import now_ms
+from coterie.client.rpc.clock import now_ms
 
 # Timeout of calls, as in a typical program.
 TIMEOUT_MS = 5_000

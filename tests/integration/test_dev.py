@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.local import HOST, LocalCluster, members_on_free_ports
 from coterie.client.aio import Client
+from coterie.launcher.cluster import HOST, LocalCluster, members_on_free_ports
 from jepsen.progress import until
 from tests.cli.running import COMMAND, clean_environ, coterie, finish
 

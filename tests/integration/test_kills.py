@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from coterie.client.aio import Client
-from coterie.client.core import path_of
-from coterie.client.watching import Event
+from coterie.client.rpc.events import Event
+from coterie.client.rpc.retry import path_of
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.crowds import Watcher, places, streams

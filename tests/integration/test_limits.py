@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from coterie.client.core import path_of
+from coterie.client.rpc.retry import path_of
+from coterie.config.values import Address
 from coterie.fronts.registry import MODULES
-from coterie.node.config import Address
 from jepsen.progress import progress, until
 from tests.integration.cluster import NAMES, Cluster, Reply
 from tests.integration.crowds import descriptors, many_files, opened, until_freed

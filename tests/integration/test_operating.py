@@ -13,9 +13,9 @@ import pytest
 from jepsen.ports import claimed_ports
 from jepsen.preload.disk import NodeDisk, build
 from jepsen.progress import until
+from jepsen.tools.debian_programs import TOOLS
 from tests.integration.cluster import NAMES, Cluster, Reply
 from tests.integration.history import Load
-from tests.tools.debian_programs import TOOLS
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

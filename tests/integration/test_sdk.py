@@ -11,8 +11,8 @@ import contextlib
 import pytest
 
 from coterie.client.aio import Client
+from coterie.client.rpc.events import Event, Resync
 from coterie.client.session import Session
-from coterie.client.watching import Event, Resync
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.sdk_faults import Proxies

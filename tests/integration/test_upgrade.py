@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coterie.api.levels import LEVEL
+from coterie.api.schema.levels import LEVEL
 from jepsen.progress import until
 from jepsen.versions import DAMAGED, copy_with
 from tests.cli.running import finish

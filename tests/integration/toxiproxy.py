@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from jepsen.tools import toxiproxy_server as tool
 from jepsen.toxiproxy import Address, Link, NotAsAskedError, Server, serve
-from tests.tools import toxiproxy_server as tool
 
 __all__ = ["Address", "Link", "NotAsAskedError", "Server", "serve"]
 

@@ -15,10 +15,10 @@ from pathlib import Path
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.node.driver import Driver
 from coterie.node.settings import NodeSettings
-from coterie.replication.disk import OsDisk
 from coterie.replication.engine import EngineSettings
-from coterie.replication.identity import Identity
-from coterie.replication.snapshots import InlineDumper
+from coterie.storage.disk import OsDisk
+from coterie.storage.identity import Identity
+from coterie.storage.snapshots import InlineDumper
 from jepsen.history import Recorder
 from jepsen.workloads import Arena
 from tests.node.drivers import found

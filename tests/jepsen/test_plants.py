@@ -15,20 +15,20 @@ from unittest import mock
 
 import pytest
 
-from coterie.machine.sessions import Session
+from coterie.machine.kernel.sessions import Session
 from coterie.replication.engine import Engine
 from jepsen import nemeses, workloads
+from jepsen.simulation import faults, operators
+from jepsen.simulation import workloads as simulated_workloads
+from jepsen.simulation.plan import PROFILES
+from jepsen.tools.toxiproxy_server import ROOT
 from jepsen.zoo import hunt
 from jepsen.zoo.registry import ZOO
 from jepsen.zoo.species import Plant, edited, planted, replaced
-from tests.simulation import faults, operators
-from tests.simulation import workloads as simulated_workloads
-from tests.simulation.plan import PROFILES
-from tests.tools.toxiproxy_server import ROOT
 
 SIMULATOR_SOURCE = "".join(
     file.read_text(encoding="utf-8")
-    for file in (ROOT / "tests" / "simulation").rglob("*.py")
+    for file in (ROOT / "jepsen-style/jepsen/simulation").rglob("*.py")
     if not file.name.startswith("test_")
 )
 

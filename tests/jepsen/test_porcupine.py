@@ -33,9 +33,7 @@ def test_both_checkers_agree_on_random_histories(program: Path) -> None:
     """
     result = compare(program, range(100_000, 100_600))
     print(result)
-    print(
-        "replay: PYTHONPATH=jepsen-style python -m jepsen.crosscheck --histories 600 --seed 100000"
-    )
+    print("replay: python -m jepsen.crosscheck --histories 600 --seed 100000")
     assert result.differing == []
     assert result.wronged == []
     assert result.illegal > 30

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tools import debian_programs
+from jepsen.tools import debian_programs
 
 pytestmark = pytest.mark.long
 

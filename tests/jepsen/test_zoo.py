@@ -12,11 +12,11 @@ import pytest
 
 from coterie.replication.engine import Engine
 from jepsen.runner import Plan
+from jepsen.tools.toxiproxy_server import ROOT
 from jepsen.zoo import hunt, serve, table
 from jepsen.zoo.hunt import Found
 from jepsen.zoo.registry import ZOO, chosen
 from jepsen.zoo.species import Plant, Simulated, replaced
-from tests.tools.toxiproxy_server import ROOT
 
 # They are found within a few seconds of virtual time; `python -m jepsen.zoo` tests all.
 FOUND = (

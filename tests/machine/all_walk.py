@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from coterie.api.barriers import LeaveBarrier, RevokeMember
-from coterie.api.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
 from coterie.api.locks import ReleaseLock, RevokeLock
+from coterie.api.schema.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import (
     CloseSession,
@@ -27,17 +27,24 @@ from coterie.api.sessions import (
 )
 from coterie.api.tasks import ReleaseTasks, RevokeTasks, Work
 from coterie.api.tickets import LockResource, ReleaseTicket, RevokeClaim, UnlockResource
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
+from coterie.machine.kernel.entry import (
+    Group,
+    LogEntry,
+    LogRequest,
+    Origin,
+    RequestId,
+    RequestOutcome,
+)
 from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
-from tests.machine.test_access import AccessWalk
-from tests.machine.test_barriers import BarrierWalk
-from tests.machine.test_fifos_model import FifoWalk
-from tests.machine.test_jobs_model import Walk as JobWalk
-from tests.machine.test_rooms_model import RoomWalk
-from tests.machine.test_semaphores_model import SemaphoreWalk
-from tests.machine.test_tasks_model import Walk as TaskWalk
-from tests.machine.test_tickets_model import TicketWalk
+from tests.machine.primitives.test_access import AccessWalk
+from tests.machine.primitives.test_barriers import BarrierWalk
+from tests.machine.primitives.test_fifos_model import FifoWalk
+from tests.machine.primitives.test_jobs_model import Walk as JobWalk
+from tests.machine.primitives.test_rooms_model import RoomWalk
+from tests.machine.primitives.test_semaphores_model import SemaphoreWalk
+from tests.machine.primitives.test_tasks_model import Walk as TaskWalk
+from tests.machine.primitives.test_tickets_model import TicketWalk
 from tests.machine.walk import LATE, NodeState
 from tests.machine.walk import Walk as LockWalk
 

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
-from coterie.api.base import Command, Outcome
+from coterie.api.schema.base import Command, Outcome
 from coterie.api.sessions import OpenSession, SessionOpened
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestId
+from coterie.machine.kernel.names import with_prefix
 from coterie.machine.machine import Machine
-from coterie.machine.names import with_prefix
 
 
 class Drive:

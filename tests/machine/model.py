@@ -9,7 +9,20 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.locks import (
+    AcquireLock,
+    AcquireLocks,
+    GrantedLock,
+    LockGranted,
+    LockHeld,
+    LockReleased,
+    LocksGranted,
+    LocksHeld,
+    LocksReleased,
+    ReleaseLock,
+    ReleaseLocks,
+)
+from coterie.api.schema.base import (
     Abandon,
     Abandoned,
     Command,
@@ -26,19 +39,6 @@ from coterie.api.base import (
     Void,
     Withdrawn,
 )
-from coterie.api.locks import (
-    AcquireLock,
-    AcquireLocks,
-    GrantedLock,
-    LockGranted,
-    LockHeld,
-    LockReleased,
-    LocksGranted,
-    LocksHeld,
-    LocksReleased,
-    ReleaseLock,
-    ReleaseLocks,
-)
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -49,7 +49,7 @@ from coterie.api.sessions import (
     SessionRenewed,
     SessionsRenewed,
 )
-from coterie.machine.entry import Group, LogEntry, LogRequest, RequestId, RequestOutcome
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, RequestId, RequestOutcome
 from tests.machine.returns import KeptPositionsModel
 
 

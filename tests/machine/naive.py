@@ -10,7 +10,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
-from coterie.api.base import (
+from coterie.api.schema.base import (
     Abandon,
     Abandoned,
     Command,
@@ -28,7 +28,7 @@ from coterie.api.sessions import (
     SessionOpened,
     SessionRenewed,
 )
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from tests.machine.returns import KeptPositionsModel
 

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.api.base import Queued, Refusal, Void, Withdrawn
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
-from coterie.api.levels import LEVEL
-from coterie.machine.entry import LogEntry, RequestOutcome
+from coterie.api.schema.base import Queued, Refusal, Void, Withdrawn
+from coterie.api.schema.levels import LEVEL
+from coterie.machine.kernel.entry import LogEntry, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.api.base import Abandon, Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.batch import SINGLE_COMMANDS, Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.jobs import (
     CancelJob,
@@ -26,6 +25,15 @@ from coterie.api.locks import (
     LockHeld,
     LockReleased,
     ReleaseLock,
+)
+from coterie.api.schema.base import (
+    Abandon,
+    Command,
+    NotHolder,
+    Outcome,
+    QueueFull,
+    Refusal,
+    StaleToken,
 )
 from coterie.api.sessions import (
     CloseSession,

@@ -8,18 +8,18 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from coterie.api.base import Command, Refusal
 from coterie.api.fifos import FifoJoined, JoinFifo
 from coterie.api.jobs import ReserveJobs
-from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock, AcquireLocks, LockHeld
 from coterie.api.rooms import JoinRoom
+from coterie.api.schema.base import Command, Refusal
+from coterie.api.schema.levels import LEVEL
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.tasks import Work, Worked
 from coterie.api.tickets import ClaimTicket
 from coterie.machine import explain as module
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.explain import Edge, Explanation, WaitCycle, explain
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk

@@ -7,15 +7,16 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from coterie.api import levels, limits
+from coterie.api import limits
 from coterie.api.barriers import EnterBarrier
-from coterie.api.base import Command, Outcome, Undecodable
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS, OUTCOMES
-from coterie.api.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.schema import levels
+from coterie.api.schema.base import Command, Outcome, Undecodable
+from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.machine.entry import LogEntry
+from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
@@ -38,7 +39,7 @@ def later() -> Iterator[None]:
 
 
 def test_a_level_keeps_its_commands_fields_and_limits() -> None:
-    """If this fails, a change needs a new level: see api/levels.py. Before the first release with
+    """If this fails, a change needs a new level: see api/schema/levels.py. Before the first release with
     the level, record the change: `python -m tests.wire.record_levels`.
     """
     for level in range(levels.LEAST, levels.LEVEL + 1):

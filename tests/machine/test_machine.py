@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.base import Queued, SessionExpired
 from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.schema.base import Queued, SessionExpired
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -14,7 +14,14 @@ from coterie.api.sessions import (
     SessionOpened,
     SessionRenewed,
 )
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
+from coterie.machine.kernel.entry import (
+    Group,
+    LogEntry,
+    LogRequest,
+    Origin,
+    RequestId,
+    RequestOutcome,
+)
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 

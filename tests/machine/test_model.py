@@ -8,9 +8,9 @@ from __future__ import annotations
 import pytest
 
 from coterie.api import limits
-from coterie.api.base import Outcome, Queued, Void
-from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, LocksGranted
+from coterie.api.schema.base import Outcome, Queued, Void
+from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import (
     SessionClosed,
     SessionHold,
@@ -19,7 +19,7 @@ from coterie.api.sessions import (
     SessionsRenewed,
     SessionWait,
 )
-from coterie.machine.entry import LogEntry, RequestId, RequestOutcome
+from coterie.machine.kernel.entry import LogEntry, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.model import Model

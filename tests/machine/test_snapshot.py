@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.api.base import Queued
 from coterie.api.jobs import PutJob, Reserved, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
+from coterie.api.schema.base import Queued
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, OpenSession
 from coterie.machine import snapshot
-from coterie.machine.entry import RequestId
+from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.drive import Drive, listed

@@ -26,9 +26,9 @@ from pathlib import Path
 
 import msgspec
 
-from coterie.api.base import Command
 from coterie.api.contract import COMMANDS
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
+from coterie.api.schema.base import Command
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
 from tests.machine.snapshots import reloaded
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import random
 
-from coterie.api.base import Abandon, Command, Queued
 from coterie.api.locks import (
     AcquireLock,
     AcquireLocks,
@@ -17,8 +16,9 @@ from coterie.api.locks import (
     ReleaseLock,
     ReleaseLocks,
 )
+from coterie.api.schema.base import Abandon, Command, Queued
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, OpenSession, SessionOpened
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 
 NODES = ("n1", "n2", "n3")
 LOCKS = ("door", "gate", "hatch")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from coterie.api.base import Outcome, Queued
+from coterie.api.schema.base import Outcome, Queued
+from coterie.machine.kernel.primitive import Primitive
 from coterie.machine.machine import Machine
-from coterie.machine.primitive import Primitive
 from coterie.wire import cbor
 from tests.machine.naive import PrimitiveModel, PrimitiveWalk, batch_of, records_of, step
 from tests.machine.snapshots import encoded_state, reloaded

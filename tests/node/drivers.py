@@ -12,17 +12,17 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from coterie.api.base import Command, Outcome
+from coterie.api.schema.base import Command, Outcome
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.node.driver import Driver
 from coterie.node.pending import Reply, RequestAnswered
 from coterie.node.settings import NodeSettings
-from coterie.replication.disk import Disk
 from coterie.replication.engine import EngineSettings
-from coterie.replication.identity import Identity
-from coterie.replication.snapshots import InlineDumper
+from coterie.storage.disk import Disk
+from coterie.storage.identity import Identity
+from coterie.storage.snapshots import InlineDumper
+from jepsen.simulation.disk import SimDisk
 from tests.polling import until
-from tests.simulation.disk import SimDisk
 
 SECRET = b"correct horse battery staple"
 SETTINGS = EngineSettings(snapshot_entries=50, snapshot_chunk_bytes=1000)

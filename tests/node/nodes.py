@@ -12,22 +12,22 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from coterie.api import levels
-from coterie.api.base import Command, Outcome
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
+from coterie.api.schema import levels
+from coterie.api.schema.base import Command, Outcome
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.errors import CoterieError
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.node.settings import NodeSettings
-from coterie.replication.admission import Admission
+from coterie.peers.admission import Admission
 from coterie.replication.engine import EngineSettings
-from coterie.replication.identity import Identity
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import InlineDumper
+from coterie.storage.identity import Identity
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import InlineDumper
 from coterie.wire.frames import Storage
+from jepsen.simulation.disk import SimDisk
 from tests.replication.group import Network, Packet, add_founders, founders_of, library_clock
-from tests.simulation.disk import SimDisk
 
 WALL_MS = 1_700_000_000_000
 

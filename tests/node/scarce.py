@@ -7,7 +7,7 @@ import os
 import resource
 from collections.abc import Iterator
 
-from coterie.node.descriptors import KEPT_BACK
+from coterie.host.descriptors import KEPT_BACK
 
 
 @contextlib.contextmanager

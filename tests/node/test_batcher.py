@@ -8,7 +8,7 @@ from coterie.api.batch import Batch
 from coterie.api.locks import AcquireLock
 from coterie.api.sessions import KeepAlive
 from coterie.api.tasks import ReleaseTasks
-from coterie.machine.entry import LogEntry, Origin
+from coterie.machine.kernel.entry import LogEntry, Origin
 from coterie.node.batcher import Batcher
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest

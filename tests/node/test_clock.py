@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from coterie.app import log_skews
-from coterie.node import clock
+from coterie.host import clock
 from coterie.node.clock import ClusterClock, WallClock
 
 

@@ -18,15 +18,15 @@ from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened, SessionR
 from coterie.node.driver import Driver
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.node.settings import NodeSettings
-from coterie.replication.disk import Disk, DiskFailed, OsDisk
+from coterie.peers.transport import BUFFER_BYTES_MAX
 from coterie.replication.engine import Engine, EngineSettings
-from coterie.replication.identity import Identity, IdentityMismatch
-from coterie.replication.snapshots import InlineDumper
-from coterie.replication.transport import BUFFER_BYTES_MAX
+from coterie.storage.disk import Disk, DiskFailed, OsDisk
+from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.snapshots import InlineDumper
 from coterie.wire.commands import COMMAND_BYTES_MAX
+from jepsen.simulation.disk import SimDisk
 from tests.node.drivers import SECRET, Trio, trio
 from tests.polling import until
-from tests.simulation.disk import SimDisk
 
 
 @pytest.mark.both_loops

@@ -7,7 +7,7 @@ import pytest
 from coterie.errors import CoterieError, Refused, ShuttingDown
 from coterie.node.founding import CONTACT_S
 from tests.node.nodes import Ask, Make, Nodes
-from tests.replication.introductions import admission, members_of
+from tests.peers.introductions import admission, members_of
 
 
 def init(nodes: Nodes, name: str) -> Ask:

@@ -7,8 +7,8 @@ import random
 import sys
 import weakref
 
-from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock
+from coterie.api.schema.levels import LEVEL
 from coterie.machine.machine import Machine
 from coterie.node.garbage import Collector, dismantle
 from tests.machine.all_walk import AllWalk

@@ -11,16 +11,16 @@ import random
 import pytest
 
 from coterie import errors
-from coterie.api.base import Command, KeyReused, Queued, SessionExpired, SessionNotFound
 from coterie.api.jobs import PutJob
-from coterie.api.levels import LEVEL
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased
+from coterie.api.schema.base import Command, KeyReused, Queued, SessionExpired, SessionNotFound
+from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened, SessionRenewed
 from coterie.api.tasks import NewTask, PutTasks
-from coterie.machine.entry import RequestId
+from coterie.machine.kernel.entry import RequestId
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.replication.engine import EngineSettings
-from coterie.replication.journal import Journal
+from coterie.storage.journal import Journal
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import (
     Append,

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coterie.api.base import Queued, Withdrawn
 from coterie.api.batch import Batched
 from coterie.api.fifos import AwaitTurn, CreateFifo, FinishTurn, JoinFifo, ReturnTurn, TurnAccepted
+from coterie.api.schema.base import Queued, Withdrawn
 from coterie.machine.undo import undo
 from coterie.replication.engine import EngineSettings
 from tests.node.nodes import Ask, Make, Nodes

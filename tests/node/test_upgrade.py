@@ -7,22 +7,22 @@ from collections.abc import Iterator
 import pytest
 
 from coterie import errors
-from coterie.api.base import Command
-from coterie.api.levels import LevelNotSupported, RaiseLevel
 from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.schema.base import Command
+from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.machine.machine import Machine
 from coterie.node import digests
-from coterie.node.restoring import RestoreOptions
-from coterie.replication.admission import PeerRefusal, Reason
+from coterie.node.recovery import RestoreOptions
+from coterie.peers.admission import PeerRefusal, Reason
 from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
 from coterie.wire.frames import Status
+from jepsen.simulation.operators import backup_of
 from tests.machine.drive import Drive
 from tests.next_version import next_version
 from tests.node.nodes import Ask, Make, Nodes, nodes_by_hand
-from tests.simulation.operators import backup_of
 
 NEW = ReleaseSemaphore("1-s", "pool", 7, 2)
 """A command with a field of level 2."""

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import pathlib
-import random
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from coterie.replication.disk import Disk, OsDisk
 from tests.replication.group import Group, Make, library_clock
-from tests.simulation.disk import SimDisk
 
 
 @pytest.fixture
@@ -27,14 +23,3 @@ def make() -> Iterator[Make]:
             return group
 
         yield create
-
-
-@pytest.fixture(params=["os", "sim"])
-def disk(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Disk]:
-    """Return each of the two implementations, empty."""
-    if request.param == "sim":
-        yield SimDisk(random.Random(0))
-        return
-    real = OsDisk(tmp_path / "data")
-    yield real
-    real.close()

@@ -21,13 +21,13 @@ from pysyncobj import syncobj
 from coterie.replication.application import ProposalResult
 from coterie.replication.base import MEMBERS
 from coterie.replication.engine import Engine, EngineSettings, use_clock
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import Dump, InlineDumper, SnapshotStore
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import Dump, InlineDumper, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.frames import PeerMessage, RaftMessage, SnapshotHead
 from coterie.wire.members import Member as ClusterMember
 from coterie.wire.members import Members, encode_members
-from tests.simulation.disk import SimDisk, Stopped
+from jepsen.simulation.disk import SimDisk, Stopped
 
 STEP_S = 0.002
 """Seconds of simulated time per step; by default, a message takes one step."""

@@ -16,12 +16,12 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from coterie.replication.application import ProposalResult
-from coterie.replication.background import in_thread
-from coterie.replication.disk import DiskFailed
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import SnapshotStore
+from coterie.storage.background import in_thread
+from coterie.storage.disk import DiskFailed
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import SnapshotStore
 from coterie.wire import frames
 from coterie.wire.frames import (
     Append,

@@ -18,15 +18,15 @@ from typing import Any
 import pysyncobj.pickle
 import pytest
 
-from coterie.api import levels
-from coterie.replication.admission import Admission
-from coterie.replication.disk import Disk, DiskFailed, OsDisk
+from coterie.api.schema import levels
+from coterie.peers.admission import Admission
+from coterie.peers.transport import Transport
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
-from coterie.replication.identity import Identity, IdentityMismatch
-from coterie.replication.journal import Journal, JournalCorrupt
-from coterie.replication.snapshots import SnapshotCorrupt, SnapshotStore
-from coterie.replication.transport import Transport
+from coterie.storage.disk import Disk, DiskFailed, OsDisk
+from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.journal import Journal, JournalCorrupt
+from coterie.storage.snapshots import SnapshotCorrupt, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import Append, Forward, ForwardedRequest, RaftMessage, Snapshot

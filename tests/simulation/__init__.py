@@ -1,1 +1,1 @@
-"""The deterministic simulator: production code with a simulated clock, network and disk."""
+"""Tests of the simulator, and short simulations."""

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.simulation.report import Job, run_job
+from jepsen.simulation.report import Job, run_job
 
 SEEDS = range(12)
 Plant = Callable[[pytest.MonkeyPatch], None]

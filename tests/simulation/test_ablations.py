@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.ablations import ABLATIONS, prepare
+from jepsen.simulation.ablations import ABLATIONS, prepare
 
 
 @pytest.mark.parametrize("name", ABLATIONS)

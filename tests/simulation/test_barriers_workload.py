@@ -8,9 +8,9 @@ import pytest
 
 from coterie.api.barriers import EnterBarrier, LeaveBarrier
 from coterie.api.sessions import CloseSession
-from coterie.machine.barriers import Barrier, Barriers
+from coterie.machine.primitives.barriers import Barrier, Barriers
+from jepsen.simulation.workloads.barriers import BarrierChecker
 from tests.simulation import test_timeline
-from tests.simulation.workloads.barriers import BarrierChecker
 
 PAIR = "sim-pair"
 

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from coterie.replication.disk import Disk, DiskFailed, File
-from tests.simulation.disk import SimDisk, Stopped
+from coterie.storage.disk import Disk, DiskFailed, File
+from jepsen.simulation.disk import SimDisk, Stopped
 
 SEEDS = range(300)
 

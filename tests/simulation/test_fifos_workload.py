@@ -6,15 +6,15 @@ from collections.abc import Sequence
 
 import pytest
 
-from coterie.api.base import Command, Outcome
 from coterie.api.fifos import AwaitTurn, FinishTurn, JoinFifo, ReturnTurn, TurnAccepted
 from coterie.api.rooms import JoinRoom, RoomJoined, SetRoom
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId
-from coterie.machine.events import Event
+from coterie.api.schema.base import Command, Outcome
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestId
+from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from tests.simulation.workloads.base import Checker, Entry, NewOutcome
-from tests.simulation.workloads.fifos import ACCEPT_MS, DONE_MS, FIFOS, FifoChecker
-from tests.simulation.workloads.rooms import RoomChecker
+from jepsen.simulation.workloads.base import Checker, Entry, NewOutcome
+from jepsen.simulation.workloads.fifos import ACCEPT_MS, DONE_MS, FIFOS, FifoChecker
+from jepsen.simulation.workloads.rooms import RoomChecker
 
 REQUEST = RequestId("a", 1, 1)
 

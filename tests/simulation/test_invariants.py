@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tests.simulation.invariants import Entry, RaftInvariants, Violation
+from jepsen.simulation.invariants import Entry, RaftInvariants, Violation
 
 NAMES = ("a", "b", "c")
 

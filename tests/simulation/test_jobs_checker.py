@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.machine.jobs.jobs import Jobs
-from coterie.machine.jobs.store import JobStore
-from coterie.machine.jobs.tubes import Hold, Job, Tube
+from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.tubes import Hold, Job, Tube
 from jepsen.zoo.registry import ZOO
 from jepsen.zoo.species import edited, planted
 from tests.simulation.planted import Plant, assert_detected

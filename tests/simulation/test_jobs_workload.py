@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.base import Command, Outcome
 from coterie.api.jobs import (
     BuryJob,
     CancelJob,
@@ -23,10 +22,11 @@ from coterie.api.jobs import (
     ReserveJobs,
     TubesKept,
 )
-from coterie.machine.entry import RequestId
+from coterie.api.schema.base import Command, Outcome
+from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
-from tests.simulation.workloads.base import Entry, NewOutcome
-from tests.simulation.workloads.jobs import JobChecker
+from jepsen.simulation.workloads.base import Entry, NewOutcome
+from jepsen.simulation.workloads.jobs import JobChecker
 
 REQUEST = RequestId("a", 1, 1)
 

@@ -7,13 +7,13 @@ import pytest
 from coterie.api.batch import Batch
 from coterie.api.locks import GrantedLock, LocksGranted
 from coterie.machine import batch
-from coterie.machine.locks import locks, multilocks
-from coterie.machine.locks import records as lockbook
-from coterie.machine.locks.multilocks import MultiLocks
-from coterie.machine.locks.records import Lock, LockTable, MultiLockWait, Wants
-from coterie.machine.sessions import Session
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.locks import locks, multilocks
+from coterie.machine.primitives.locks import records as lockbook
+from coterie.machine.primitives.locks.multilocks import MultiLocks
+from coterie.machine.primitives.locks.records import Lock, LockTable, MultiLockWait, Wants
+from jepsen.simulation.report import Job, run_job
 from tests.simulation.planted import SEEDS, Plant
-from tests.simulation.report import Job, run_job
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from tests.simulation.network import (
+from jepsen.simulation.network import (
     HARSH,
     MS,
     SECOND,

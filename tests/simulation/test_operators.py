@@ -15,16 +15,16 @@ from coterie.api.jobs import PutJob
 from coterie.errors import CoterieError
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
-from coterie.replication.copies import STARTS_KEPT
+from coterie.storage.copies import STARTS_KEPT
 from coterie.wire.frames import MembersRequest
+from jepsen.simulation.copies import OldCopy
+from jepsen.simulation.network import MS, SECOND
+from jepsen.simulation.operators import backup_of, post_init
+from jepsen.simulation.plan import make_plan
+from jepsen.simulation.run import GuardedBuilder
+from jepsen.simulation.trace import Trace
+from jepsen.simulation.world import Host, World
 from tests.replication.group import library_clock
-from tests.simulation.copies import OldCopy
-from tests.simulation.network import MS, SECOND
-from tests.simulation.operators import backup_of, post_init
-from tests.simulation.plan import make_plan
-from tests.simulation.run import GuardedBuilder
-from tests.simulation.trace import Trace
-from tests.simulation.world import Host, World
 
 
 class Site(World):

@@ -12,13 +12,13 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation import workloads
-from tests.simulation.ablations import ABLATIONS
-from tests.simulation.network import HARSH, TCP
-from tests.simulation.plan import ALL_FAULTS, MEMBER_FAULTS, PROFILES, UPGRADES, make_plan
-from tests.simulation.report import Job, Summary, report, run_job
-from tests.simulation.trace import Trace
-from tests.simulation.world import Result
+from jepsen.simulation import workloads
+from jepsen.simulation.ablations import ABLATIONS
+from jepsen.simulation.network import HARSH, TCP
+from jepsen.simulation.plan import ALL_FAULTS, MEMBER_FAULTS, PROFILES, UPGRADES, make_plan
+from jepsen.simulation.report import Job, Summary, report, run_job
+from jepsen.simulation.trace import Trace
+from jepsen.simulation.world import Result
 from tests.walks import scaled
 
 CHUNK = 10
@@ -113,7 +113,7 @@ def test_a_seed_can_be_repeated() -> None:
 def test_runs_do_not_depend_on_hashes() -> None:
     """Processes have different string hashes."""
     code = (
-        "from tests.simulation.report import Job, run_job\n"
+        "from jepsen.simulation.report import Job, run_job\n"
         "for seed in (3, 4):\n"
         "    print(run_job(Job(seed, seconds=6.0)).hash)\n"
     )
@@ -166,7 +166,7 @@ def test_a_failure_prints_the_command_that_repeats_it() -> None:
     assert summary.failures == [(job, result)]
     assert "seed 7: durability: entry 5" in lines[0]
     assert lines[1].endswith(
-        "replay: python -m tests.simulation --seeds 7 --profile harsh --nodes 5 --seconds 12 "
+        "replay: python -m jepsen.simulation --seeds 7 --profile harsh --nodes 5 --seconds 12 "
         "--ablate g4 --trace"
     )
 
@@ -174,5 +174,5 @@ def test_a_failure_prints_the_command_that_repeats_it() -> None:
 def test_the_command_has_the_random_workload() -> None:
     """Because there may be more workloads later."""
     assert Job(7).replay() == (
-        f"python -m tests.simulation --seeds 7 --workload {workloads.draw(7)} --trace"
+        f"python -m jepsen.simulation --seeds 7 --workload {workloads.draw(7)} --trace"
     )

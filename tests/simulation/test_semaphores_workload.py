@@ -8,10 +8,10 @@ import pytest
 
 from coterie.api.semaphores import AcquireSemaphore, DeleteSemaphore, ReleaseSemaphore, SetSemaphore
 from coterie.api.sessions import CloseSession
-from coterie.machine.core import Core
-from coterie.machine.semaphores import Semaphore, Semaphores
+from coterie.machine.kernel.core import Core
+from coterie.machine.primitives.semaphores import Semaphore, Semaphores
+from jepsen.simulation.workloads.semaphores import SEMAPHORES, SemaphoreChecker
 from tests.simulation import test_timeline
-from tests.simulation.workloads.semaphores import SEMAPHORES, SemaphoreChecker
 
 DOCK, PIER = SEMAPHORES
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.machine.sessions import Owned, Session
-from coterie.machine.tasks import tasks
-from coterie.machine.tasks.pools import Pool, Run, Slot
-from coterie.machine.tasks.runs import Runs
-from coterie.machine.tasks.slots import Slots
-from coterie.machine.tasks.tasks import Tasks
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.primitives.tasks import tasks
+from coterie.machine.primitives.tasks.pools import Pool, Run, Slot
+from coterie.machine.primitives.tasks.runs import Runs
+from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.node import schedules
 from tests.simulation.planted import Plant, assert_detected
 

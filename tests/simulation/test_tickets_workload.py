@@ -7,14 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from coterie.api.base import Abandon
+from coterie.api.schema.base import Abandon
 from coterie.api.sessions import CloseSession
 from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RevokeTicket
-from coterie.machine.tickets import tickets
-from coterie.machine.tickets.resources import Resource
-from coterie.machine.tickets.tickets import Tickets
+from coterie.machine.primitives.tickets import tickets
+from coterie.machine.primitives.tickets.resources import Resource
+from coterie.machine.primitives.tickets.tickets import Tickets
+from jepsen.simulation.workloads.tickets import RESOURCES, TicketChecker
 from tests.simulation import test_timeline
-from tests.simulation.workloads.tickets import RESOURCES, TicketChecker
 
 LAB, SEATS = RESOURCES
 

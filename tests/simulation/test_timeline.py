@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from coterie import errors
-from coterie.api.base import Command, Outcome, Queued
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased, ReleaseLock
+from coterie.api.schema.base import Command, Outcome, Queued
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -18,13 +18,13 @@ from coterie.api.sessions import (
     SessionOpened,
     SessionRenewed,
 )
-from coterie.machine.entry import Origin, RequestId, RequestOutcome
+from coterie.machine.kernel.entry import Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest
-from tests.simulation.timeline import Timeline
-from tests.simulation.workloads.base import Checker
-from tests.simulation.workloads.locks import LockChecker
+from jepsen.simulation.timeline import Timeline
+from jepsen.simulation.workloads.base import Checker
+from jepsen.simulation.workloads.locks import LockChecker
 
 
 class Bench:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.trace import Trace
+from jepsen.simulation.trace import Trace
 
 
 def test_the_hash_depends_on_every_step_and_its_time() -> None:

@@ -22,7 +22,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from coterie import Client, CoterieError
 from coterie.client import otel
-from coterie.gateway.metric_values import node_metrics
+from coterie.gateway.routes.metrics import node_metrics
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.telemetry.metrics import Metrics
 from coterie.telemetry.otel import Exporter

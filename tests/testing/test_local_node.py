@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.base import Command, SessionExpired, SessionNotFound
+from coterie.api.schema.base import Command, SessionExpired, SessionNotFound
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened, SessionRenewed
 from coterie.api.tasks import ALLOW, NewTask, PutTasks, Schedule, Work, Worked
 from coterie.testing.local_node import LocalNode

@@ -14,9 +14,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from coterie.client.aio import Client
-from coterie.client.core import Policy, Request
 from coterie.client.jobs import Job
 from coterie.client.refusals import DuplicateKey, LockHeld
+from coterie.client.rpc.retry import Policy, Request
 from coterie.client.sync.client import SyncJob
 from coterie.client.tasks import Task
 from coterie.errors import Indefinite, LockLost, Overloaded, Timeout

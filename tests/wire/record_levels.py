@@ -2,7 +2,7 @@
 
 `level-N.txt` has the fields and limits, and `level-N.log` a random log with the digest of its results.
 The files of a level are final when a release has this level. Later changes need a new level: see
-`cluster/coterie/api/levels.py`.
+`cluster/coterie/api/schema/levels.py`.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ import msgspec
 
 import coterie.api
 import coterie.machine
-from coterie.api import levels
 from coterie.api.contract import COMMANDS, OUTCOMES
-from coterie.api.levels import RaiseLevel
+from coterie.api.schema import levels
+from coterie.api.schema.levels import RaiseLevel
 from coterie.machine import snapshot
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
@@ -151,7 +151,8 @@ def _limits(level: int) -> Iterator[str]:
 
 def _modules(package: ModuleType) -> Iterator[ModuleType]:
     for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        if found.name != "coterie.api.channel":  # Its limits are those of a connection.
+        # Their limits are those of a connection, and of a parser.
+        if found.name not in ("coterie.api.channel", "coterie.api.schema.durations"):
             yield importlib.import_module(found.name)
 
 

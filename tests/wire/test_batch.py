@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.api.sessions import KeepAlive
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.wire import batch, cbor, commands
 from coterie.wire.batch import EncodedGroup
 from coterie.wire.cbor import WireError

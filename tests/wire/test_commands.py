@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.api import contract, levels, limits
-from coterie.api.base import Abandon, Command
-from coterie.api.fields import Name
+from coterie.api import contract, limits
 from coterie.api.locks import AcquireLock, ReleaseLock
+from coterie.api.schema import levels
+from coterie.api.schema.base import Abandon, Command
+from coterie.api.schema.fields import Name
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, Nonce, OpenSession
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.api.levels import LEVEL
+from coterie.api.schema.levels import LEVEL
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
 from coterie.wire.cbor import WireError

@@ -20,9 +20,9 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import Command, NotFound, Outcome, QueueFull, Verb
-from coterie.api.fields import Name, WallMs
-from coterie.api.operations import AFTER, LIMIT, PREFIX, read, write
+from coterie.api.schema.base import Command, NotFound, Outcome, QueueFull, Verb
+from coterie.api.schema.fields import Name, WallMs
+from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, read, write
 
 ROLES_MAX = {2: 10_000}
 TOKENS_MAX = {2: 100_000}

@@ -11,7 +11,8 @@ from typing import Annotated, ClassVar
 import msgspec
 from msgspec import Meta
 
-from coterie.api.base import (
+from coterie.api.revocations import Revoke
+from coterie.api.schema.base import (
     OBJECT_MEMORY_MAX,
     Command,
     GrantId,
@@ -23,9 +24,8 @@ from coterie.api.base import (
     Refusal,
     StaleToken,
 )
-from coterie.api.fields import Ms, Name, SessionId, Token, WaitMs
-from coterie.api.operations import AFTER, LIMIT, PREFIX, SEARCH, read, revoke, write
-from coterie.api.revocations import Revoke
+from coterie.api.schema.fields import Ms, Name, SessionId, Token, WaitMs
+from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, SEARCH, read, revoke, write
 
 SIZE_MAX = 1_000
 BARRIERS_MAX = 100_000

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Annotated, ClassVar
 
 import msgspec
 
-from coterie.api import base, limits, revocations
-from coterie.api.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
+from coterie.api import limits, revocations
 from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
+from coterie.api.schema import base
+from coterie.api.schema.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
 from coterie.api.tasks import Work
 from coterie.api.tickets import ClaimTicket
 

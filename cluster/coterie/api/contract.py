@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from coterie.api import base, batch, indirect, levels, revocations
-from coterie.api.base import Command, Outcome, declared
+from coterie.api import batch, indirect, revocations
 from coterie.api.primitives import PRIMITIVES
+from coterie.api.schema import base, levels
+from coterie.api.schema.base import Command, Outcome, declared
 
 COMMANDS: Final = declared(Command, base, *PRIMITIVES, batch, indirect, levels)
 OUTCOMES: Final = declared(Outcome, base, revocations, *PRIMITIVES, batch, levels)

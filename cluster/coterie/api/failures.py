@@ -7,8 +7,8 @@ from typing import Annotated, Final, NamedTuple
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.fields import Ms
-from coterie.api.operations import Body
+from coterie.api.schema.fields import Ms
+from coterie.api.schema.operations import Body
 
 TIME_TO_RUN_EXCEEDED: Final = "time_to_run_exceeded"
 SESSION_EXPIRED: Final = "session_expired"

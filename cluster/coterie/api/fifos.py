@@ -11,7 +11,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Meta
 
-from coterie.api.base import (
+from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
     WORK_UNKNOWN,
@@ -25,8 +25,9 @@ from coterie.api.base import (
     StaleToken,
     Verb,
 )
-from coterie.api.fields import Count, LengthMs, Ms, Name, Token, WaitMs, length_of
-from coterie.api.operations import (
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Token, WaitMs, length_of
+from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
     PREFIX,
@@ -37,7 +38,6 @@ from coterie.api.operations import (
     read,
     write,
 )
-from coterie.durations import roughly
 
 TurnToken = Annotated[Count, Meta(description="only if this is still the token of the turn")]
 TurnState = Literal["waiting", "notified", "accepted"]

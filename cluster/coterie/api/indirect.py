@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import ClassVar
 
 from coterie.api.barriers import LeaveBarrier
-from coterie.api.base import Command
-from coterie.api.fields import Token
 from coterie.api.fifos import ReturnTurn
 from coterie.api.jobs import ReturnJob
 from coterie.api.locks import ReleaseLock
+from coterie.api.schema.base import Command
+from coterie.api.schema.fields import Token
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.tasks import ReleaseTasks
 from coterie.api.tickets import ReleaseTicket

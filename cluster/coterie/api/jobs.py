@@ -13,7 +13,9 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.failures import AttemptError, Failure, LastError
+from coterie.api.revocations import Revoked
+from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     Command,
     GrantId,
@@ -24,8 +26,8 @@ from coterie.api.base import (
     StaleToken,
     Verb,
 )
-from coterie.api.failures import AttemptError, Failure, LastError
-from coterie.api.fields import (
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import (
     JSON_PER_BYTE_MAX,
     NAME_SCHEMA,
     Count,
@@ -40,9 +42,7 @@ from coterie.api.fields import (
     WallMs,
     length_of,
 )
-from coterie.api.operations import AFTER, LIMIT, PREFIX, Body, Nothing, Query, read, write
-from coterie.api.revocations import Revoked
-from coterie.durations import roughly
+from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, Nothing, Query, read, write
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""

@@ -13,7 +13,8 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.revocations import Revoke
+from coterie.api.schema.base import (
     OBJECT_MEMORY_MAX,
     Command,
     GrantId,
@@ -24,8 +25,9 @@ from coterie.api.base import (
     StaleToken,
     Withdrawn,
 )
-from coterie.api.fields import Ms, Name, Note, Priority, SessionId, Token, Wait, WaitMs
-from coterie.api.operations import (
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import Ms, Name, Note, Priority, SessionId, Token, Wait, WaitMs
+from coterie.api.schema.operations import (
     AFTER,
     ENTRIES,
     LIMIT,
@@ -40,8 +42,6 @@ from coterie.api.operations import (
     revoke,
     write,
 )
-from coterie.api.revocations import Revoke
-from coterie.durations import roughly
 
 Mode = Annotated[
     Literal["exclusive", "shared"],

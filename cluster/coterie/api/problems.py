@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from coterie.api.base import Refusal
 from coterie.api.contract import OUTCOMES
+from coterie.api.schema.base import Refusal
 
 
 class ProblemType(NamedTuple):

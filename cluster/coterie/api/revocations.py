@@ -12,8 +12,8 @@ from typing import Annotated, ClassVar, NamedTuple
 
 from msgspec import Meta
 
-from coterie.api.base import WORK_UNKNOWN, Command, Outcome, Refusal, Verb
-from coterie.api.fields import Ms, Name, Token, WaitMs
+from coterie.api.schema.base import WORK_UNKNOWN, Command, Outcome, Refusal, Verb
+from coterie.api.schema.fields import Ms, Name, Token, WaitMs
 
 Reason = Annotated[Name, Meta(description='why, such as "deploy 812"; the holder sees it')]
 Force = Annotated[

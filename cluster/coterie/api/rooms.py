@@ -11,9 +11,9 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import DATA_MEMORY_MAX, Command, NotFound, Outcome, QueueFull, Verb
-from coterie.api.fields import LengthMs, Ms, Name, Token
-from coterie.api.operations import AFTER, LIMIT, PREFIX, read, write
+from coterie.api.schema.base import DATA_MEMORY_MAX, Command, NotFound, Outcome, QueueFull, Verb
+from coterie.api.schema.fields import LengthMs, Ms, Name, Token
+from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, read, write
 
 WindowSize = Annotated[
     int,
@@ -59,7 +59,7 @@ class SetRoom(Command, frozen=True, tag=70):
     window_size: WindowSize
     window_interval_ms: WindowIntervalMs
     active_windows: ActiveWindows
-    # For clients of session-queue; see `machine/rooms.py`. `only_new`: do not change a room.
+    # For clients of session-queue; see `machine/primitives/rooms.py`. `only_new`: do not change a room.
     check_every_ms: LengthMs = 0
     only_new: bool = False
 

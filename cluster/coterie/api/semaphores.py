@@ -12,7 +12,8 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.revocations import Revoke
+from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
     Command,
@@ -26,8 +27,9 @@ from coterie.api.base import (
     StaleToken,
     Verb,
 )
-from coterie.api.fields import Ms, Name, Note, Priority, SessionId, Token, WaitMs
-from coterie.api.operations import (
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import Ms, Name, Note, Priority, SessionId, Token, WaitMs
+from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
     PREFIX,
@@ -38,8 +40,6 @@ from coterie.api.operations import (
     revoke,
     write,
 )
-from coterie.api.revocations import Revoke
-from coterie.durations import roughly
 
 Limit = Annotated[
     int,

@@ -12,10 +12,17 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import OBJECT_MEMORY_MAX, SESSION_GONE, Command, GrantId, Outcome, QueueFull
-from coterie.api.fields import Duration, LengthMs, Ms, Name, SessionId, Token, WaitMs
-from coterie.api.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
 from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, RevokeStatus
+from coterie.api.schema.base import (
+    OBJECT_MEMORY_MAX,
+    SESSION_GONE,
+    Command,
+    GrantId,
+    Outcome,
+    QueueFull,
+)
+from coterie.api.schema.fields import Duration, LengthMs, Ms, Name, SessionId, Token, WaitMs
+from coterie.api.schema.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
 
 KEEPALIVES_MAX = 2_000
 """Sessions in one request to renew several."""

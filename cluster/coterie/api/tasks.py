@@ -11,7 +11,9 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.failures import AttemptError, Failure, LastError
+from coterie.api.revocations import Revoke, Revoked
+from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     WORK_UNKNOWN,
     Command,
@@ -22,8 +24,7 @@ from coterie.api.base import (
     Refusal,
     Verb,
 )
-from coterie.api.failures import AttemptError, Failure, LastError
-from coterie.api.fields import (
+from coterie.api.schema.fields import (
     Count,
     Duration,
     LengthMs,
@@ -37,7 +38,7 @@ from coterie.api.fields import (
     WallTime,
     length_of,
 )
-from coterie.api.operations import (
+from coterie.api.schema.operations import (
     AFTER,
     BODY_BYTES_LIMIT,
     LIMIT,
@@ -48,7 +49,6 @@ from coterie.api.operations import (
     revoke,
     write,
 )
-from coterie.api.revocations import Revoke, Revoked
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]

@@ -12,7 +12,8 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.base import (
+from coterie.api.revocations import Revoke
+from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
     Command,
@@ -25,7 +26,8 @@ from coterie.api.base import (
     Refusal,
     StaleToken,
 )
-from coterie.api.fields import (
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import (
     JSON_PER_BYTE_MAX,
     SESSION_ID_SCHEMA,
     Count,
@@ -35,7 +37,7 @@ from coterie.api.fields import (
     Token,
     WaitMs,
 )
-from coterie.api.operations import (
+from coterie.api.schema.operations import (
     AFTER,
     BODY_BYTES_MAX,
     LIMIT,
@@ -50,8 +52,6 @@ from coterie.api.operations import (
     revoke,
     write,
 )
-from coterie.api.revocations import Revoke
-from coterie.durations import roughly
 
 TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
 OneTicket = Annotated[Name, Meta(description="only this ticket")]

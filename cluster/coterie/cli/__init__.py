@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 import click
 
-from coterie import __version__
-from coterie.cli.exits import EXITS, INTERRUPTED
+from coterie.cli.support.exits import EXITS, INTERRUPTED
+from coterie.version import __version__
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -73,13 +73,20 @@ _ALIASES = {alias: name for name, aliases in PRIMITIVES.items() for alias in ali
 _WRAPPERS = {"lock": "locks", "semaphore": "semaphores"}
 # Verbs that are not declared with the others, with their modules.
 _RUNNERS = {
-    "locks": ("run", "lock"),
-    "jobs": ("work", "work_jobs"),
-    "tasks": ("work", "work_tasks"),
-    "tokens": ("root", "root_token"),
+    "locks": ("run", "run.lock"),
+    "jobs": ("work", "run.work_jobs"),
+    "tasks": ("work", "run.work_tasks"),
+    "tokens": ("root", "admin.root_token"),
 }
-# A module cannot be named "import".
-_MODULES = {"import": "importing"}
+# The modules of the commands that are not in `admin/`.
+_MODULES = {
+    "dev": "dev.up",
+    "demo": "dev.demo",
+    "import": "importing",
+    "completion": "support.completion",
+    **{name: f"run.{name}" for name in ("lock", "semaphore", "claim")},
+    **{name: f"primitives.{name}" for name in ("watch", "explain", "deadlocks", "batch")},
+}
 
 # Long help texts are wrapped, not cut.
 SHORT_HELP_MAX = 200
@@ -105,7 +112,7 @@ class LazyGroup(click.Group):
         if name not in COMMANDS:
             return None
         if name in PRIMITIVES:
-            from coterie.cli.verbs import command_of
+            from coterie.cli.support.verbs import command_of
 
             primitive = importlib.import_module(f"coterie.cli.primitives.{name}")
             group = command_of(primitive.GROUP)
@@ -113,7 +120,7 @@ class LazyGroup(click.Group):
                 verb, module = _RUNNERS[name]
                 group.add_command(importlib.import_module(f"coterie.cli.{module}").command, verb)
             return group
-        module = _MODULES.get(name, name)
+        module = _MODULES.get(name, f"admin.{name}")
         command: click.Command = importlib.import_module(f"coterie.cli.{module}").command
         return command
 

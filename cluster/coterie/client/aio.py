@@ -20,18 +20,18 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
-from coterie.client.attempts import MAX_FAILURES
-from coterie.client.base_client import BaseClient
-from coterie.client.elections import Election
+from coterie.api.schema.durations import Length
 from coterie.client.fifos import Fifo
 from coterie.client.jobs import Job, OnError, Tube, Worker
-from coterie.client.renewer import OnState
+from coterie.client.leases.renewer import OnState
 from coterie.client.rooms import Room
+from coterie.client.rpc.connection import BaseClient
 from coterie.client.semaphores import Resource, Semaphore
-from coterie.client.service import Handler
 from coterie.client.session import Session
 from coterie.client.tasks import Pool, Runner, Task
-from coterie.durations import Length
+from coterie.client.workers.attempts import MAX_FAILURES
+from coterie.client.workers.elections import Election
+from coterie.client.workers.service import Handler
 
 
 class Client(BaseClient):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, cast
 
-from coterie.client.base_session import BaseSession
-from coterie.client.core import POLL_MS_MOST, Request, new_key, path_of
-from coterie.client.held import Grant
+from coterie.api.schema.durations import Length, ms_of
 from coterie.client.holdings import NOT_HELD, HeldBySession
-from coterie.client.renewer import OnState
-from coterie.durations import Length, ms_of
+from coterie.client.leases.held import Grant
+from coterie.client.leases.renewer import OnState
+from coterie.client.leases.session import BaseSession
+from coterie.client.rpc.retry import POLL_MS_MOST, Request, new_key, path_of
 from coterie.errors import Refused
 
 

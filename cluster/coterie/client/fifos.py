@@ -12,13 +12,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
 
-from coterie.client.core import POLL_MS_MOST, Request, is_refused, new_key, path_of
-from coterie.client.held import Acquirable, Grant
-from coterie.client.lease import Lease, Renewal
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import Acquirable, Grant
+from coterie.client.leases.lease import Lease, Renewal
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import NotFound, NotYourTurn
-from coterie.client.renewer import LeaseRenewer, OnState, Owner
-from coterie.durations import Length, ms_of
+from coterie.client.rpc.retry import POLL_MS_MOST, Request, is_refused, new_key, path_of
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.

@@ -13,14 +13,21 @@ from typing import Any, ClassVar, TypeVar, cast
 
 from msgspec.structs import replace
 
-from coterie.client.base_session import SESSION_ENDED, BaseSession, LocalLock
-from coterie.client.core import POLL_MS_MOST, ClientClosed, Request, is_refused, new_key, path_of
-from coterie.client.held import Acquirable, Grant, Held
-from coterie.client.payloads import Payload, payload_in, payload_of
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import Acquirable, Grant, Held
+from coterie.client.leases.renewer import LOG, CancelScope, LeaseRenewer, OnState, call_safely
+from coterie.client.leases.session import SESSION_ENDED, BaseSession, LocalLock
 from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
-from coterie.client.renewer import LOG, CancelScope, LeaseRenewer, OnState, call_safely
+from coterie.client.rpc.payloads import Payload, payload_in, payload_of
+from coterie.client.rpc.retry import (
+    POLL_MS_MOST,
+    ClientClosed,
+    Request,
+    is_refused,
+    new_key,
+    path_of,
+)
 from coterie.client.semaphores import Semaphore
-from coterie.durations import Length, ms_of
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 T = TypeVar("T")

@@ -26,18 +26,18 @@ from urllib.parse import quote
 
 import msgspec
 
-from coterie.client.attempts import MAX_FAILURES, Attempt, AttemptService
-from coterie.client.base_client import BaseClient
-from coterie.client.core import ClientClosed, Request, new_key, path_of, value_of
+from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.failures import failure_of
-from coterie.client.held import Grant
-from coterie.client.lease import Lease, Renewal
+from coterie.client.leases.held import Grant
+from coterie.client.leases.lease import Lease, Renewal
+from coterie.client.leases.renewer import LOG, LeaseRenewer, OnState, Owner, call_safely
 from coterie.client.objects import BaseObject
-from coterie.client.payloads import Payload, payload_in, payload_of
 from coterie.client.refusals import GrantEnded, Withdrawn
-from coterie.client.renewer import LOG, LeaseRenewer, OnState, Owner, call_safely
-from coterie.client.service import GRACE, Handler, first_of
-from coterie.durations import Length, ms_of, spell
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.payloads import Payload, payload_in, payload_of
+from coterie.client.rpc.retry import ClientClosed, Request, new_key, path_of, value_of
+from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
+from coterie.client.workers.service import GRACE, Handler, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
 # Refusals that mean that the reservation has ended.

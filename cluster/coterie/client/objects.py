@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from coterie.client.base_client import BaseClient
-from coterie.client.core import Request, new_key, path_of
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.retry import Request, new_key, path_of
 
 
 class BaseObject:

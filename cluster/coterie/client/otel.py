@@ -13,8 +13,8 @@ import msgspec
 from opentelemetry import metrics, trace
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from coterie.client.base_client import BaseClient
-from coterie.client.core import Request, Response
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.retry import Request, Response
 from coterie.errors import CoterieError, Refused
 
 _CALL = BaseClient.call

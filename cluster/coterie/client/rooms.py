@@ -12,10 +12,10 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from coterie.client.core import Request, new_key, path_of, value_of
+from coterie.api.schema.durations import Length, ms_of
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import NotYourTurn
-from coterie.durations import Length, ms_of
+from coterie.client.rpc.retry import Request, new_key, path_of, value_of
 from coterie.errors import LockLost
 
 # Limits of the pause between two reads of the status.

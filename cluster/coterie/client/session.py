@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from coterie.api.schema.durations import Length
 from coterie.client.barriers import Barrier
-from coterie.client.base_session import BaseSession
 from coterie.client.holdings import Candidacy, Claim, Lock, Locks, Offer, Units
-from coterie.client.payloads import Payload
-from coterie.client.renewer import OnState
-from coterie.durations import Length
+from coterie.client.leases.renewer import OnState
+from coterie.client.leases.session import BaseSession
+from coterie.client.rpc.payloads import Payload
 
 
 class Session(BaseSession):

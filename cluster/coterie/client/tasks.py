@@ -21,19 +21,19 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, TypeVar, overload
 
-from coterie.client.attempts import MAX_FAILURES, Attempt, AttemptService
-from coterie.client.base_client import BaseClient
-from coterie.client.base_session import SESSION_ENDED
-from coterie.client.core import Request, new_key, path_of
+from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.failures import failure_of
-from coterie.client.held import Grant
+from coterie.client.leases.held import Grant
+from coterie.client.leases.renewer import LOG, LeaseRenewer, call_safely
+from coterie.client.leases.session import SESSION_ENDED
 from coterie.client.objects import BaseObject
-from coterie.client.payloads import payload_in, payload_of
 from coterie.client.refusals import NotFound, PoolNotFound, Revoked
-from coterie.client.renewer import LOG, LeaseRenewer, call_safely
-from coterie.client.service import GRACE, Handler, first_of
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.payloads import payload_in, payload_of
+from coterie.client.rpc.retry import Request, new_key, path_of
 from coterie.client.session import Session
-from coterie.durations import Length, ms_of, spell
+from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
+from coterie.client.workers.service import GRACE, Handler, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
 # How long one request waits for tasks.

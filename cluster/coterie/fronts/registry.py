@@ -5,8 +5,8 @@ from __future__ import annotations
 import importlib
 from dataclasses import replace
 
-from coterie.fronts.front import Front, FrontContext
-from coterie.node.config import Config
+from coterie.config.settings import Config
+from coterie.fronts.shared.front import Front, FrontContext
 
 MODULES = {
     "ticketd": "ticketd.server",

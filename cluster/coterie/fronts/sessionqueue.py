@@ -40,8 +40,8 @@ from coterie.api.rooms import (
     RoomView,
     SetRoom,
 )
+from coterie.config.settings import Config
 from coterie.errors import CoterieError
-from coterie.fronts.front import Front, FrontContext
 from coterie.fronts.gohttp.messages import (
     GoRequest,
     GoResponse,
@@ -52,7 +52,7 @@ from coterie.fronts.gohttp.messages import (
 )
 from coterie.fronts.gohttp.routers import ServeMux
 from coterie.fronts.gohttp.server import GoServer
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
 
 ROOM: Final = "session-queue"
 CHECK_EVERY_MS: Final = 3_000

@@ -26,7 +26,6 @@ from functools import partial
 from typing import Final
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome
 from coterie.api.fifos import (
     NOTIFIED,
     AwaitTurn,
@@ -44,8 +43,9 @@ from coterie.api.fifos import (
     TurnDropped,
     TurnNotFound,
 )
+from coterie.api.schema.base import Command, Outcome
+from coterie.config.settings import Config
 from coterie.errors import CoterieError
-from coterie.fronts.front import Front, FrontContext
 from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.gohttp.messages import (
     GoRequest,
@@ -56,8 +56,8 @@ from coterie.fronts.gohttp.messages import (
 )
 from coterie.fronts.gohttp.routers import ServeMux
 from coterie.fronts.gohttp.server import GoServer
-from coterie.http import browsers
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
+from coterie.net import browsers
 
 # Defaults of the code; the README has 10 minutes for the third.
 WAIT_TIMEOUT_MS: Final = 6 * 3_600_000

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from coterie.http.connection import Connection
-from coterie.replication.backups import BackupInvalid, BackupStream
+from coterie.net.connection import Connection
+from coterie.storage.backups import BackupInvalid, BackupStream
 
 
 async def send_backup(

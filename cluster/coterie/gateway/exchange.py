@@ -1,6 +1,6 @@
 """Requests in progress: from the head of a request to the bytes of its response.
 
-`service.py` interprets requests and makes responses; `coterie.http` reads and writes the bytes.
+`service.py` interprets requests and makes responses; `coterie.net` reads and writes the bytes.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from urllib.parse import urlsplit
 import msgspec
 import structlog
 
-from coterie.api.base import Command
-from coterie.api.operations import BODY_BYTES_MAX
+from coterie.api.schema.base import Command
+from coterie.api.schema.operations import BODY_BYTES_MAX
 from coterie.errors import CoterieError
 from coterie.gateway import rendering
-from coterie.gateway.access import Need, check
+from coterie.gateway.auth.access import Need, check
+from coterie.gateway.auth.principals import ANYBODY, NotYetKnown
 from coterie.gateway.backups import send_backup
+from coterie.gateway.events.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
 from coterie.gateway.node_replies import wait_for_reply
-from coterie.gateway.principals import ANYBODY, NotYetKnown
+from coterie.gateway.operations.context import Context, RouteHandler, Target, fingerprint_of
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_key, wants_cbor
+from coterie.gateway.operations.route import Backup, Lane, Local, Read, Stream, Write
+from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.requests import ParsedRequest, bad_request, check_key, wants_cbor
-from coterie.gateway.router import Router
-from coterie.gateway.routes import Backup, Lane, Local, Read, Stream, Write
-from coterie.gateway.service import Context, RouteHandler, Target, fingerprint_of
-from coterie.gateway.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
-from coterie.http import browsers
-from coterie.http.connection import Connection
-from coterie.http.heads import BadHead, RequestHead
 from coterie.machine.undo import undo
+from coterie.net import browsers
+from coterie.net.connection import Connection
+from coterie.net.heads import BadHead, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
-from coterie.replication.backups import BackupInvalid
+from coterie.storage.backups import BackupInvalid
 from coterie.telemetry import logs
 
 CLIENT_GONE_STATUS: Final = 499

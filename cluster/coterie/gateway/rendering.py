@@ -9,7 +9,7 @@ from typing import Final
 
 from coterie.gateway import replies
 from coterie.gateway.replies import Problem, Response
-from coterie.http.dates import date
+from coterie.net.dates import date
 
 CLUSTER_HEADER: Final = "Coterie-Cluster"
 INDEX_HEADER: Final = "Coterie-Index"

@@ -12,26 +12,27 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from coterie import __version__
 from coterie.api.primitives import PRIMITIVES
-from coterie.gateway import batch, cluster, dashboard, explain, health, metric_values, watch
-from coterie.gateway.admission import RequestLimits
+from coterie.gateway.auth.passes import Passes
+from coterie.gateway.auth.principals import Principals
 from coterie.gateway.channel.handler import ChannelHandler
+from coterie.gateway.events.watchers import Hub
 from coterie.gateway.exchange import KEY_LINE, ApiHandler
-from coterie.gateway.passes import Passes
-from coterie.gateway.principals import Principals
-from coterie.gateway.routes import Route
-from coterie.gateway.service import Context, RouteHandler
-from coterie.gateway.watchers import Hub
-from coterie.http.connection import ServerState
-from coterie.http.heads import HeadReader
-from coterie.http.limits import Limits
-from coterie.http.server import Server
-from coterie.node import descriptors
+from coterie.gateway.operations.context import Context, RouteHandler
+from coterie.gateway.operations.lanes import RequestLimits
+from coterie.gateway.operations.route import Route
+from coterie.gateway.routes import batch, cluster, dashboard, explain, health, watch
+from coterie.gateway.routes import metrics as metric_values
+from coterie.host import descriptors
+from coterie.host.clock import monotonic
+from coterie.net.connection import ServerState
+from coterie.net.heads import HeadReader
+from coterie.net.http import Server
+from coterie.net.limits import Limits
 from coterie.node.api import NodeApi
-from coterie.node.clock import monotonic
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
+from coterie.version import __version__
 
 if TYPE_CHECKING:
     from coterie.telemetry.otel import Exporter
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 _PRIMITIVES: tuple[Route, ...] = tuple(
     route
     for module in PRIMITIVES
-    for route in import_module(module.__name__.replace(".api.", ".gateway.")).ROUTES
+    for route in import_module(module.__name__.replace(".api.", ".gateway.routes.")).ROUTES
 )
 
 NATIVE_ROUTES: tuple[Route, ...] = (

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coterie.api.base import Command, Outcome
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.primitives import COLLECTIONS
-from coterie.machine.core import Core
-from coterie.machine.entry import RequestId
-from coterie.machine.parked import Parked
-from coterie.machine.primitive import Check, Handler
+from coterie.api.schema.base import Command, Outcome
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import Check, Handler
+from coterie.machine.kernel.waits import Parked
 
 
 class Batches:

@@ -19,12 +19,12 @@ from collections.abc import Collection, Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from coterie.api.base import Outcome
 from coterie.api.primitives import BLOCKED_BY_ALL, HELD_KINDS
-from coterie.machine.core import Core
-from coterie.machine.parked import QueueEntry
-from coterie.machine.primitive import Blocker
-from coterie.machine.sessions import Session
+from coterie.api.schema.base import Outcome
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.primitive import Blocker
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.kernel.waits import QueueEntry
 
 SESSIONS_MAX = 1_000
 """Maximum number of sessions to examine for one explanation."""

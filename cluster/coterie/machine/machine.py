@@ -13,8 +13,11 @@ from typing import Any
 
 import msgspec
 
-from coterie.api import levels, limits
-from coterie.api.base import (
+from coterie.api import limits
+from coterie.api.batch import Batch, Batched
+from coterie.api.indirect import Undo
+from coterie.api.schema import levels
+from coterie.api.schema.base import (
     Abandon,
     Abandoned,
     Command,
@@ -25,9 +28,7 @@ from coterie.api.base import (
     Void,
     Withdrawn,
 )
-from coterie.api.batch import Batch, Batched
-from coterie.api.indirect import Undo
-from coterie.api.levels import LevelNotSupported, LevelRaised, RaiseLevel
+from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -39,27 +40,34 @@ from coterie.api.sessions import (
     SessionsRenewed,
 )
 from coterie.machine import digest, snapshot
-from coterie.machine.access import Access
-from coterie.machine.barriers import Barriers
 from coterie.machine.batch import Batches
-from coterie.machine.core import Core
-from coterie.machine.deadlines import SESSION_ENDS, WAIT_ENDS
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin, RequestId, RequestOutcome
-from coterie.machine.events import Event, EventLog
-from coterie.machine.fifos.fifos import Fifos
-from coterie.machine.jobs.jobs import Jobs
-from coterie.machine.jobs.tubes import DELAYED, RESERVED
-from coterie.machine.locks.locks import Locks
-from coterie.machine.parked import Parked
-from coterie.machine.primitive import Check, Handler, Primitive, Refresh
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
+from coterie.machine.kernel.entry import (
+    Group,
+    LogEntry,
+    LogRequest,
+    Origin,
+    RequestId,
+    RequestOutcome,
+)
+from coterie.machine.kernel.events import Event, EventLog
+from coterie.machine.kernel.outcomes import OriginOutcomes
+from coterie.machine.kernel.primitive import Check, Handler, Primitive, Refresh
+from coterie.machine.kernel.sessions import Session, next_sweep, principal_of
+from coterie.machine.kernel.waits import Parked
+from coterie.machine.primitives.access import Access
+from coterie.machine.primitives.barriers import Barriers
+from coterie.machine.primitives.fifos.fifos import Fifos
+from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.jobs.tubes import DELAYED, RESERVED
+from coterie.machine.primitives.locks.locks import Locks
+from coterie.machine.primitives.rooms import Rooms
+from coterie.machine.primitives.semaphores import Semaphores
+from coterie.machine.primitives.tasks.tasks import Tasks
+from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.machine.repeats import Repeats
-from coterie.machine.requests import OriginOutcomes
 from coterie.machine.revocations import Revocations
-from coterie.machine.rooms import Rooms
-from coterie.machine.semaphores import Semaphores
-from coterie.machine.sessions import Session, next_sweep, principal_of
-from coterie.machine.tasks.tasks import Tasks
-from coterie.machine.tickets.tickets import Tickets
 
 _VOID = Void()
 _UNDECODABLE = Undecodable()

@@ -11,14 +11,14 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from coterie.api.base import Command, GrantEnded, Outcome
 from coterie.api.batch import Batch, Batched
 from coterie.api.revocations import Revoke, RevokeStatus
+from coterie.api.schema.base import Command, GrantEnded, Outcome
 from coterie.api.sessions import RevokeSession
-from coterie.machine.core import Core
-from coterie.machine.entry import RequestId
-from coterie.machine.parked import Parked
-from coterie.machine.primitive import Handler, Refresh
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import Handler, Refresh
+from coterie.machine.kernel.waits import Parked
 from coterie.machine.revocations import Revocations
 
 

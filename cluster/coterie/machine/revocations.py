@@ -15,7 +15,6 @@ from typing import ClassVar, TypeAlias, get_args
 
 from coterie.api import limits
 from coterie.api.barriers import LeaveBarrier, RevokeMember
-from coterie.api.base import Command, Outcome, StaleToken
 from coterie.api.locks import ReleaseLock, ReleaseLocks, RevokeLock
 from coterie.api.revocations import (
     Holder,
@@ -24,16 +23,25 @@ from coterie.api.revocations import (
     RevokeStatus,
     TooManyGrants,
 )
+from coterie.api.schema.base import Command, Outcome, StaleToken
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import RevokeSession
 from coterie.api.tasks import FinishTasks, LeavePool, ReleaseTasks, RevokeTasks
 from coterie.api.tickets import ReleaseTicket, RevokeClaim, UnlockResource
-from coterie.machine.core import REVOCATION, Core
-from coterie.machine.entry import RequestId
-from coterie.machine.parked import Parked, QueueEntry
-from coterie.machine.primitive import Grant, Handler, Primitive, Record, Table, Weighed, row_of
-from coterie.machine.restoring import Restoring, must
-from coterie.machine.sessions import Revocation, Session
+from coterie.machine.kernel.core import REVOCATION, Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import (
+    Grant,
+    Handler,
+    Primitive,
+    Record,
+    Table,
+    Weighed,
+    row_of,
+)
+from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.sessions import Revocation, Session
+from coterie.machine.kernel.waits import Parked, QueueEntry
 
 Release: TypeAlias = (
     ReleaseLock

@@ -8,7 +8,7 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
     "ending sessions", "waits", "left places", "asked", "origins", "answers", "keys", "receivers"
     ["end", number of records]
 
-Fields that are newer than the level of the cluster are not written (see `api/levels.py`).
+Fields that are newer than the level of the cluster are not written (see `api/schema/levels.py`).
 
 Loading checks every field, and the rules between records: an invalid snapshot prevents the start of
 the node, which could otherwise diverge from the others later.
@@ -24,19 +24,20 @@ from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
-from coterie.api import levels, limits
-from coterie.api.base import Outcome, Queued, Void
+from coterie.api import limits
 from coterie.api.contract import OUTCOMES
-from coterie.api.levels import LevelNotSupported
-from coterie.machine import ksuids
-from coterie.machine.core import Core
-from coterie.machine.deadlines import SESSION_ENDS, WAIT_ENDS
-from coterie.machine.entry import RequestId
-from coterie.machine.parked import KeptPosition, Parked
-from coterie.machine.primitive import Record, Weighed, row_of, weight_of
-from coterie.machine.requests import Key, OriginOutcomes, size_of
-from coterie.machine.restoring import Restoring, must
-from coterie.machine.sessions import Session, token_of
+from coterie.api.schema import levels
+from coterie.api.schema.base import Outcome, Queued, Void
+from coterie.api.schema.levels import LevelNotSupported
+from coterie.machine.kernel import ksuids
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
+from coterie.machine.kernel.primitive import Record, Weighed, row_of, weight_of
+from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.sessions import Session, token_of
+from coterie.machine.kernel.waits import KeptPosition, Parked
 
 VERSION = 4
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from coterie.api.base import Command
+from coterie.api.schema.base import Command
 from coterie.machine.machine import Machine
 from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
-from coterie.node.restoring import RestoreOptions
+from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
-from coterie.replication.backups import BackupStream
+from coterie.storage.backups import BackupStream
 from coterie.wire.frames import MembersRequest
 
 

@@ -18,7 +18,7 @@ import math
 from collections import deque
 
 from coterie.api.contract import COMMANDS
-from coterie.machine.entry import Origin
+from coterie.machine.kernel.entry import Origin
 from coterie.wire import batch, cbor
 from coterie.wire.batch import EncodedGroup
 from coterie.wire.frames import ForwardedRequest

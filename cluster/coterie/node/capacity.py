@@ -6,9 +6,9 @@ import logging
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
-from coterie.api.base import DATA_MEMORY_MAX, Command
+from coterie.api.schema.base import DATA_MEMORY_MAX, Command
 from coterie.errors import DiskFull, MemoryFull
-from coterie.replication.snapshots import JOURNAL_ROOM_BYTES
+from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import Storage
 
 logger = logging.getLogger(__name__)

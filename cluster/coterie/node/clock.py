@@ -1,6 +1,4 @@
-"""The clocks of the process, and the cluster time, which only the leader advances.
-
-No other module of the node reads a clock.
+"""The cluster time, which only the leader advances, and the wall time on which the nodes agree.
 
 Cluster time is stored in the log. It follows the leader's monotonic clock, starting from the last
 applied entry, and stands still while there is no leader. Elections and changes of a wall clock
@@ -9,27 +7,16 @@ therefore never expire a session early.
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 
-SKEW_MS_MAX = 2_000
-"""Wall clocks with a larger difference are reported as different."""
+from coterie.host.clock import SKEW_MS_MAX
 
 # A slow network delays the reported time, so the earliest of the last reports is the best one.
 _LOOKS = 8
 
 # A follower extrapolates cluster time for this long after the last message from the leader.
 _GUESS_MS_MAX = 1_000
-
-
-# Seconds; never decreases, even if the wall clock is changed.
-monotonic = time.monotonic
-
-
-def wall_ms() -> int:
-    """Return milliseconds since 1970. Only schedules and output for people use it."""
-    return time.time_ns() // 1_000_000
 
 
 class ClusterClock:

@@ -14,16 +14,16 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from coterie.node import clock
+from coterie.host import clock
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
-from coterie.replication.admission import Admission, PeerHello
-from coterie.replication.background import in_thread
-from coterie.replication.disk import Disk
+from coterie.peers.admission import Admission, PeerHello
+from coterie.peers.transport import Transport
 from coterie.replication.engine import Engine
-from coterie.replication.identity import Identity
-from coterie.replication.snapshots import Dumper, SnapshotStore
-from coterie.replication.transport import Transport
+from coterie.storage.background import in_thread
+from coterie.storage.disk import Disk
+from coterie.storage.identity import Identity
+from coterie.storage.snapshots import Dumper, SnapshotStore
 from coterie.wire.frames import Storage
 
 if TYPE_CHECKING:

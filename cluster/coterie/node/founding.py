@@ -20,12 +20,12 @@ from typing import Final
 
 from coterie.errors import CoterieError, Refused, ShuttingDown
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
-from coterie.node.restoring import RestoreOptions, Upload, first_state
+from coterie.node.recovery import RestoreOptions, Upload, first_state
 from coterie.node.settings import NodeSettings
-from coterie.replication.admission import Admission
-from coterie.replication.background import Background
+from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine, FirstState
-from coterie.replication.snapshots import SnapshotRefused
+from coterie.storage.background import Background
+from coterie.storage.snapshots import SnapshotRefused
 from coterie.wire.frames import FoundingRequest, FoundingResponse, PeerMessage
 from coterie.wire.members import Member, Members
 

@@ -15,7 +15,7 @@ import msgspec
 
 from coterie.errors import CoterieError, NoLeader, NotSupported, Refused, Timeout
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
-from coterie.replication.admission import Admission, Reason
+from coterie.peers.admission import Admission, Reason
 from coterie.replication.engine import Engine
 from coterie.wire.frames import MembersRequest, MembersResponse, PeerMessage
 from coterie.wire.members import FormerPlace, Member, Members

@@ -16,10 +16,10 @@ from dataclasses import replace
 from itertools import chain
 
 from coterie import errors
-from coterie.api import levels
-from coterie.api.base import Abandon, Command, Outcome, Queued, Void, Withdrawn
-from coterie.api.levels import LevelNotSupported, RaiseLevel
-from coterie.machine.entry import Origin, RequestId
+from coterie.api.schema import levels
+from coterie.api.schema.base import Abandon, Command, Outcome, Queued, Void, Withdrawn
+from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
+from coterie.machine.kernel.entry import Origin, RequestId
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.node import digests, schedules
@@ -34,19 +34,19 @@ from coterie.node.membership import MembersAdmin
 from coterie.node.peers import ClusterStatus, NodeStatus, Peers
 from coterie.node.pending import OnReply, Pending, PendingRequest, RequestAnswered, RequestFailed
 from coterie.node.reads import Reads
-from coterie.node.restoring import RestoreOptions
+from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters, NodeSettings
 from coterie.node.upgrade import level_of_all
-from coterie.replication import copies
-from coterie.replication.admission import Admission, PeerHello, Reason
+from coterie.peers.admission import Admission, PeerHello, Reason
+from coterie.peers.dialling import Addresses, addresses_to_dial
+from coterie.replication import positions
 from coterie.replication.application import ProposalResult
-from coterie.replication.background import Background, inline
-from coterie.replication.backups import BackupInfo, BackupStream
-from coterie.replication.dialling import Addresses, addresses_to_dial
-from coterie.replication.disk import Disk
 from coterie.replication.engine import Engine
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import Dumper, DumpFailed, SnapshotStore
+from coterie.storage.background import Background, inline
+from coterie.storage.backups import BackupInfo, BackupStream
+from coterie.storage.disk import Disk
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import Dumper, DumpFailed, SnapshotStore
 from coterie.wire import batch, commands, frames, snapshot
 from coterie.wire.cbor import WireError
 from coterie.wire.commands import NewerThanLevel
@@ -222,8 +222,8 @@ class Node:
             rng=rng,
             settings=settings.engine,
         )
-        identity.begin(copies.position_at(self.engine, self.engine.last_index))
-        admission.committed = copies.last_committed(self.engine)
+        identity.begin(positions.position_at(self.engine, self.engine.last_index))
+        admission.committed = positions.last_committed(self.engine)
         self._leadership = self.engine.leadership
         self._members_admin = MembersAdmin(
             self.engine,
@@ -1299,10 +1299,12 @@ class Node:
             return
         if isinstance(message, RaftMessage):
             engine.receive(peer, message)
-            admission.note(sender.identity, sender.start, copies.stored_by_sender(message, engine))
+            admission.note(
+                sender.identity, sender.start, positions.stored_by_sender(message, engine)
+            )
             return
         if type(message) is Status:
-            admission.learn(sender, message, copies.position_at(engine, engine.last_index))
+            admission.learn(sender, message, positions.position_at(engine, engine.last_index))
             self.identity.check_not_a_copy()
         _HANDLERS[type(message)](self, peer, message, now)
 
@@ -1384,8 +1386,8 @@ class Node:
     def _note_own_position(self, now: float) -> None:
         """Update what the peers learn about this data folder. All of it is on disk."""
         admission, engine = self._admission, self.engine
-        admission.committed = max(admission.committed, copies.last_committed(engine))
-        position = copies.position_at(engine, engine.commit_index)
+        admission.committed = max(admission.committed, positions.last_committed(engine))
+        position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)
         if now >= self._store_at:
             self._store_at = now + _STORE_EVERY_S

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from coterie.api.base import Outcome
+from coterie.api.schema.base import Outcome
 from coterie.errors import CoterieError
 from coterie.wire.frames import ForwardedRequest
 

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from coterie.api import levels
+from coterie.api.schema import levels
 from coterie.replication.engine import EngineSettings
 
 

@@ -1,11 +1,11 @@
-"""Decide whether the feature level of the cluster can be raised; see `api/levels.py`."""
+"""Decide whether the feature level of the cluster can be raised; see `api/schema/levels.py`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from coterie import errors
-from coterie.durations import roughly
+from coterie.api.schema.durations import roughly
 from coterie.node.peers import NodeStatus
 
 

@@ -1,4 +1,4 @@
-"""Replication of the log between the nodes, and its storage on disk.
+"""Raft, on PySyncObj.
 
 This package does not interpret commands; that is the task of the state machine.
 """

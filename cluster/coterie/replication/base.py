@@ -17,10 +17,10 @@ from pysyncobj.config import FAIL_REASON, SyncObjConf
 from coterie.replication import library
 from coterie.replication.application import Application
 from coterie.replication.guard import EngineFault, Pipeline, PreVote, ReadIndex
-from coterie.replication.journal import Journal
 from coterie.replication.library import LEADER, NoPoller, Outbox, Peer
 from coterie.replication.membership import MembersLog
-from coterie.replication.snapshots import SnapshotStore
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import SnapshotStore
 from coterie.wire import frames
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import (

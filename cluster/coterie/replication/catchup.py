@@ -12,12 +12,12 @@ from typing import Any
 
 from pysyncobj.config import SERIALIZER_STATE
 
-from coterie.api.levels import LevelNotSupported
-from coterie.replication.background import Background
+from coterie.api.schema.levels import LevelNotSupported
 from coterie.replication.base import EngineBase
 from coterie.replication.guard import SnapshotTransfer
 from coterie.replication.library import Peer
-from coterie.replication.snapshots import (
+from coterie.storage.background import Background
+from coterie.storage.snapshots import (
     Dumper,
     DumpFailed,
     SnapshotCorrupt,

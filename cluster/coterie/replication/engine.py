@@ -25,15 +25,15 @@ import msgspec
 from pysyncobj.config import FAIL_REASON
 
 from coterie.replication.application import Application, ProposalResult
-from coterie.replication.background import Background, inline
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
 from coterie.replication.elections import Elections
 from coterie.replication.guard import EngineFault, normalise
-from coterie.replication.journal import Journal
 from coterie.replication.library import LEADER, Peer, check_library, use_clock
 from coterie.replication.membership import refuse_change
 from coterie.replication.notices import CommitNotices
-from coterie.replication.snapshots import Dumper, SnapshotStore
+from coterie.storage.background import Background, inline
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import Dumper, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.frames import (
     Append,

@@ -9,12 +9,12 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
 from coterie.client.aio import Client
-from coterie.client.base_client import Closeable
-from coterie.client.core import Policy, Request, Response
+from coterie.client.rpc.connection import Closeable
+from coterie.client.rpc.events import WatchItem
+from coterie.client.rpc.retry import Policy, Request, Response
+from coterie.client.rpc.transport import Subscriber
 from coterie.client.session import Session
 from coterie.client.sync.client import SyncClient
-from coterie.client.transport import Subscriber
-from coterie.client.watching import WatchItem
 from coterie.errors import Timeout
 
 T = TypeVar("T")

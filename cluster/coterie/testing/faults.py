@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from typing import ParamSpec, TypeVar
 
 from coterie.api.problems import KINDS
-from coterie.gateway.passes import Passes
+from coterie.gateway.auth.passes import Passes
+from coterie.gateway.operations.route import Read, Route, Write
 from coterie.gateway.replies.base import Problem, Response
-from coterie.gateway.routes import Read, Route, Write
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -11,20 +11,20 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from coterie.api import levels
-from coterie.api.base import Abandon, Command, Outcome, Queued
-from coterie.api.levels import RaiseLevel
+from coterie.api.schema import levels
+from coterie.api.schema.base import Abandon, Command, Outcome, Queued
+from coterie.api.schema.levels import RaiseLevel
 from coterie.errors import CoterieError, NoLeader, Refused
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.node import schedules
 from coterie.node.membership import change
 from coterie.node.peers import ClusterStatus, NodeStatus
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
-from coterie.node.restoring import RestoreOptions
+from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
-from coterie.replication.backups import BackupInfo, BackupStream
+from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Member, Members

@@ -168,12 +168,12 @@ def pytest_runtest_makereport(
 
 
 def _log_of(cluster: ProcessCluster, since: int) -> str:
-    from coterie.testing.processes import readable  # noqa: PLC0415 - keeps the start of pytest fast
+    from coterie.testing.processes import readable_log  # noqa: PLC0415 - keeps the start of pytest fast
 
     lines = cluster.log(since=since)
     left_out = max(0, len(lines) - LINES_SHOWN)
     head = f"({left_out} lines omitted)\n" if left_out else ""
-    return head + readable(lines[left_out:])
+    return head + readable_log(lines[left_out:])
 
 
 def _of_test(item: pytest.Item) -> dict[ProcessCluster, int]:

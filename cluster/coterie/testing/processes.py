@@ -1,6 +1,6 @@
 """A cluster of processes on this machine, for tests with failing nodes.
 
-`coterie.cli.local` starts and stops the processes.
+`coterie.launcher.cluster` starts and stops the processes.
 
 Every method returns when it is done. In a coroutine, call slow methods (`restart`, `leader`,
 `wait_ready`) by `asyncio.to_thread`, because the event loop must keep the sessions of its clients
@@ -25,14 +25,15 @@ from collections.abc import Coroutine, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from coterie.cli import local
+from coterie.api.schema.durations import Length, ms_of
 from coterie.client.aio import Client
-from coterie.client.core import Policy, Request, path_of
 from coterie.client.responses import ClusterState
+from coterie.client.rpc.retry import Policy, Request, path_of
 from coterie.client.sync.client import SyncClient
 from coterie.client.sync.portal import Closing, Portal
-from coterie.durations import Length, ms_of
-from coterie.node.config import Address
+from coterie.config.values import Address
+from coterie.launcher import cluster as local
+from coterie.launcher.logs import readable
 
 if TYPE_CHECKING:
     import ssl
@@ -458,10 +459,8 @@ async def _start_quietly(cluster: local.LocalCluster, *names: str) -> None:
         await cluster.start(*names)
 
 
-def readable(lines: list[str]) -> str:
+def readable_log(lines: list[str]) -> str:
     """Convert lines of `log` to readable text."""
-    from coterie.cli.dev import readable  # noqa: PLC0415 - only needed after a failure
-
     return "\n".join(
         f"{name} | {readable(line)}" for name, _, line in (each.partition(" | ") for each in lines)
     )

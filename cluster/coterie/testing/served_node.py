@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
-from coterie.client.clock import now_ms
+from coterie.client.rpc.clock import now_ms
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 

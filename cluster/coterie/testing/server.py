@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from coterie import __version__
-from coterie.gateway import health
+from coterie.gateway.operations.context import Context, RouteHandler
+from coterie.gateway.operations.parsing import ParsedRequest
+from coterie.gateway.operations.route import Local
 from coterie.gateway.replies.base import Response
-from coterie.gateway.requests import ParsedRequest
-from coterie.gateway.routes import Local
+from coterie.gateway.routes import health
 from coterie.gateway.server import Gateway
-from coterie.gateway.service import Context, RouteHandler
 from coterie.node.api import NodeApi
+from coterie.version import __version__
 
 
 class QuickGateway(Gateway):

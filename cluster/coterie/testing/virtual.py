@@ -25,16 +25,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from coterie.api.base import Command
 from coterie.api.jobs import Touched, TouchJob
 from coterie.api.revocations import Revoked
+from coterie.api.schema.base import Command
+from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import KeepAlive, SessionRenewed
-from coterie.client.core import Policy
-from coterie.client.lease import Renewal
-from coterie.client.renewer import LeaseRenewer, renewers_of
+from coterie.client.leases.lease import Renewal
+from coterie.client.leases.renewer import LeaseRenewer, renewers_of
+from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
 from coterie.client.sync.portal import Closing, Portal
-from coterie.durations import Length, ms_of
 from coterie.gateway.server import NATIVE_ROUTES, Gateway, GatewaySettings
 from coterie.testing.clients import ClientLink, VirtualClient, VirtualSyncClient
 from coterie.testing.faults import Faults

@@ -15,8 +15,8 @@ from typing import Annotated
 
 import msgspec
 
-from coterie.api import levels
-from coterie.machine.entry import Group, LogEntry, LogRequest, Origin
+from coterie.api.schema import levels
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import Count, ForwardedRequest, NodeName

@@ -15,10 +15,11 @@ from typing import Any, cast
 
 import msgspec
 
-from coterie.api import levels, limits
-from coterie.api.base import Command
+from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS
+from coterie.api.schema import levels
+from coterie.api.schema.base import Command
 from coterie.wire import cbor
 from coterie.wire.cbor import WireError
 

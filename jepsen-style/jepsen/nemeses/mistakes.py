@@ -16,9 +16,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from coterie.client.aio import Client
-from coterie.client.core import Policy, Request
+from coterie.client.rpc.retry import Policy, Request
 from coterie.errors import CoterieError
-from coterie.node.restoring import SavedFolder
+from coterie.node.recovery import SavedFolder
 from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
 from jepsen.nemeses.members import change, check_refused
 from jepsen.ports import HOST, claimed_ports

@@ -13,15 +13,13 @@ from typing import Final
 
 import msgspec
 
-ROOT: Final = Path(__file__).resolve().parents[3]
-# From a checkout, with any working directory.
-sys.path.insert(1, str(ROOT))
+from jepsen import runner, stock, toxiproxy
+from jepsen.preload import clock, disk
+from jepsen.runner import Outcome, Plan, Tools
+from jepsen.stock.workloads import WORKLOADS
+from jepsen.tools import toxiproxy_server
 
-from jepsen import runner, stock, toxiproxy  # noqa: E402
-from jepsen.preload import clock, disk  # noqa: E402
-from jepsen.runner import Outcome, Plan, Tools  # noqa: E402
-from jepsen.stock.workloads import WORKLOADS  # noqa: E402
-from tests.tools import toxiproxy_server  # noqa: E402
+ROOT: Final = Path(__file__).resolve().parents[3]
 
 NEMESES: Final = (
     "none",

@@ -17,18 +17,16 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
 from typing import Final
 
-ROOT: Final = Path(__file__).resolve().parents[3]
-# From a checkout, with any working directory; the simulator is among the tests.
-sys.path.insert(1, str(ROOT))
+from jepsen import toxiproxy
+from jepsen.preload import clock, disk
+from jepsen.runner import Tools
+from jepsen.tools import toxiproxy_server
+from jepsen.zoo import hunt, table
+from jepsen.zoo.hunt import Found
+from jepsen.zoo.registry import chosen
+from jepsen.zoo.species import Plant
 
-from jepsen import toxiproxy  # noqa: E402
-from jepsen.preload import clock, disk  # noqa: E402
-from jepsen.runner import Tools  # noqa: E402
-from jepsen.zoo import hunt, table  # noqa: E402
-from jepsen.zoo.hunt import Found  # noqa: E402
-from jepsen.zoo.registry import chosen  # noqa: E402
-from jepsen.zoo.species import Plant  # noqa: E402
-from tests.tools import toxiproxy_server  # noqa: E402
+ROOT: Final = Path(__file__).resolve().parents[3]
 
 PAGE: Final = ROOT / "jepsen-style" / "ZOO.md"
 OUT: Final = ROOT / "jepsen-style" / "store" / "zoo"

@@ -6,11 +6,12 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from coterie.api.batch import Batch
-from coterie.gateway import access, exchange
-from coterie.gateway.principals import Principal
+from coterie.gateway import exchange
+from coterie.gateway.auth import access
+from coterie.gateway.auth.principals import Principal
 from jepsen.zoo.species import Plant, replaced
 
-_TESTS = "tests/gateway/test_access.py"
+_TESTS = "tests/gateway/auth/test_access.py"
 
 
 def _route_without_check() -> AbstractContextManager[Any]:

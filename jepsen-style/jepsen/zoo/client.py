@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from coterie.client.core import Call, Done
+from coterie.client.rpc.retry import Call, Done
 from jepsen.zoo.species import Plant, replaced
 
 _TESTS = "tests/client/test_leases.py"

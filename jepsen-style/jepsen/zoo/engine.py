@@ -17,14 +17,14 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from coterie.replication import disk as disk_module
 from coterie.replication import engine as engine_module
-from coterie.replication import journal as journal_module
-from coterie.replication import snapshots as snapshots_module
-from coterie.replication.disk import DiskFailed, OsDisk
 from coterie.replication.engine import Engine
 from coterie.replication.guard import NormalisedAppend, ReadIndex, normalise
-from coterie.replication.journal import Journal
+from coterie.storage import disk as disk_module
+from coterie.storage import journal as journal_module
+from coterie.storage import snapshots as snapshots_module
+from coterie.storage.disk import DiskFailed, OsDisk
+from coterie.storage.journal import Journal
 from coterie.wire.frames import (
     Append,
     AppendResponse,
@@ -49,7 +49,7 @@ def _handled(kind: type, handler: Callable[[Engine, Any, Any], None]) -> Off:
 
 def _simulated_disk() -> Any:
     """Return the simulator's disk; None outside the simulator."""
-    module = sys.modules.get("tests.simulation.disk")
+    module = sys.modules.get("jepsen.simulation.disk")
     return None if module is None else module.SimDisk
 
 

@@ -10,12 +10,12 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 from coterie.api.sessions import KeepAlive
-from coterie.client.base_session import BaseSession
 from coterie.client.holdings import HeldBySession
-from coterie.machine.core import Core
+from coterie.client.leases.session import BaseSession
+from coterie.machine.kernel.core import Core
+from coterie.machine.primitives.tickets.store import TicketStore
+from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.machine.revocations import Revocations
-from coterie.machine.tickets.store import TicketStore
-from coterie.machine.tickets.tickets import Tickets
 from jepsen.checkers.uses import OneHolder
 from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
 

@@ -175,9 +175,9 @@ def _unlogged() -> Iterator[None]:
 def simulated(hunt: Simulated, seed: int, plant: Plant | None) -> Any:
     """Run one seed with or without the bug; return the simulator's result."""
     # Imported only when needed: the simulator belongs to the tests, and real nodes do not need it.
-    plans = importlib.import_module("tests.simulation.plan")
-    runs = importlib.import_module("tests.simulation.run")
-    ablations = importlib.import_module("tests.simulation.ablations")
+    plans = importlib.import_module("jepsen.simulation.plan")
+    runs = importlib.import_module("jepsen.simulation.run")
+    ablations = importlib.import_module("jepsen.simulation.ablations")
     plan = ablations.change_of(hunt)(
         plans.make_plan(
             seed,
@@ -196,7 +196,7 @@ def replay(plant: Plant, seed: int) -> str:
     hunt = plant.simulated
     assert hunt is not None
     words = [
-        "python -m tests.simulation",
+        "python -m jepsen.simulation",
         f"--ablate {plant.name}",
         f"--profile {hunt.profile}",
         f"--workload {hunt.workload}",

@@ -1,4 +1,4 @@
-"""Planted bugs in rolling upgrades; see `cluster/coterie/api/levels.py`."""
+"""Planted bugs in rolling upgrades; see `cluster/coterie/api/schema/levels.py`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
-from coterie.api.base import NotHolder, StaleToken
-from coterie.machine.core import Core
+from coterie.api.schema.base import NotHolder, StaleToken
+from coterie.machine.kernel.core import Core
 from coterie.machine.machine import Machine
 from coterie.node import node as node_module
 from coterie.node.peers import NodeStatus

@@ -9,16 +9,16 @@ from typing import Any, Final
 
 import msgspec
 
-from coterie.api.base import Void
+from coterie.api.schema.base import Void
 from coterie.machine import snapshot as snapshot_module
-from coterie.machine.core import Core
-from coterie.machine.entry import RequestId
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.outcomes import RequestMemory
+from coterie.machine.kernel.sessions import Session, Sessions
+from coterie.machine.kernel.tokens import Tokens
+from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
-from coterie.machine.parked import Parked
-from coterie.machine.requests import RequestMemory
-from coterie.machine.rooms import Rooms
-from coterie.machine.sessions import Session, Sessions
-from coterie.machine.tokens import Tokens
+from coterie.machine.primitives.rooms import Rooms
 from jepsen.zoo.species import Plant, Real, Simulated, replaced, together
 
 Off = AbstractContextManager[Any]

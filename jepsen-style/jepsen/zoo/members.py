@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from coterie.node.founding import Founding
 from coterie.node.membership import MembersAdmin
-from coterie.replication import copies
-from coterie.replication.admission import Admission
+from coterie.peers.admission import Admission
+from coterie.peers.dialling import Senders
 from coterie.replication.base import EngineBase
 from coterie.replication.catchup import CatchUp
-from coterie.replication.dialling import Senders
 from coterie.replication.engine import Engine
 from coterie.replication.membership import MembersLog
+from coterie.storage import copies
 from jepsen.zoo.species import Plant, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]

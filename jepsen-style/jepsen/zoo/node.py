@@ -10,17 +10,18 @@ from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from coterie import errors
-from coterie.gateway import exchange, matching, watchers
-from coterie.machine.events import Event
+from coterie.gateway import exchange
+from coterie.gateway.events import matching, watchers
+from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from coterie.node import node as node_module
-from coterie.node import restoring
+from coterie.node import recovery
 from coterie.node.clock import ClusterClock
 from coterie.node.node import Node
 from coterie.node.peers import ClusterStatus
 from coterie.node.pending import RequestAnswered
 from coterie.node.reads import Reads
-from coterie.replication.identity import Identity
+from coterie.storage.identity import Identity
 from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
 
 Off = AbstractContextManager[Any]
@@ -163,7 +164,7 @@ def _backup_at_once() -> Off:
 
 def _position_not_raised() -> Off:
     """A restored cluster continues at the position of the backup."""
-    return replaced(restoring, raised_index=lambda last, now_ms: last + 1)
+    return replaced(recovery, raised_index=lambda last, now_ms: last + 1)
 
 
 _STREAMS = frozenset({"K10 streams"})

@@ -16,28 +16,28 @@ from coterie.api.locks import GrantedLock, LocksGranted
 from coterie.api.rooms import JoinRoom
 from coterie.api.tickets import ClaimTicket
 from coterie.machine import batch
-from coterie.machine.barriers import Barriers
-from coterie.machine.core import Core
-from coterie.machine.fifos.fifos import Fifos
-from coterie.machine.jobs.jobs import Jobs
-from coterie.machine.jobs.store import JobStore
-from coterie.machine.jobs.tubes import Hold, Job, Tube
-from coterie.machine.locks import locks as locks_module
-from coterie.machine.locks import multilocks as multilocks_module
-from coterie.machine.locks import records as book_module
-from coterie.machine.locks.locks import Locks
-from coterie.machine.locks.multilocks import MultiLocks
-from coterie.machine.locks.records import Lock, LockTable, MultiLockWait, Wants
-from coterie.machine.rooms import Rooms, WindowStep, WindowTimer
-from coterie.machine.semaphores import Semaphore, Semaphores
-from coterie.machine.sessions import Owned, Session
-from coterie.machine.tasks import tasks as tasks_module
-from coterie.machine.tasks.pools import Pool, PoolWorker, Run, Slot, Task
-from coterie.machine.tasks.slots import Slots
-from coterie.machine.tasks.stopping import PendingStops
-from coterie.machine.tasks.tasks import Tasks
-from coterie.machine.tickets.resources import Resource
-from coterie.machine.tickets.tickets import Tickets
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.primitives.barriers import Barriers
+from coterie.machine.primitives.fifos.fifos import Fifos
+from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.tubes import Hold, Job, Tube
+from coterie.machine.primitives.locks import locks as locks_module
+from coterie.machine.primitives.locks import multilocks as multilocks_module
+from coterie.machine.primitives.locks import records as book_module
+from coterie.machine.primitives.locks.locks import Locks
+from coterie.machine.primitives.locks.multilocks import MultiLocks
+from coterie.machine.primitives.locks.records import Lock, LockTable, MultiLockWait, Wants
+from coterie.machine.primitives.rooms import Rooms, WindowStep, WindowTimer
+from coterie.machine.primitives.semaphores import Semaphore, Semaphores
+from coterie.machine.primitives.tasks import tasks as tasks_module
+from coterie.machine.primitives.tasks.pools import Pool, PoolWorker, Run, Slot, Task
+from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.stopping import PendingStops
+from coterie.machine.primitives.tasks.tasks import Tasks
+from coterie.machine.primitives.tickets.resources import Resource
+from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.node import schedules
 from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
-from coterie.client.base_client import BaseClient
-from coterie.client.core import Call
-from coterie.client.lease import Lease
+from coterie.client.leases.lease import Lease
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.retry import Call
 from coterie.node.node import Node
-from coterie.replication.journal import Journal
-from coterie.replication.snapshots import SnapshotReceiver, SnapshotStore
+from coterie.storage.journal import Journal
+from coterie.storage.snapshots import SnapshotReceiver, SnapshotStore
 from jepsen.zoo.species import Plant, Simulated, edited
 
 AHEAD: Final = "cluster time is not ahead"

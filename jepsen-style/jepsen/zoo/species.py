@@ -24,7 +24,7 @@ class Simulated:
 
     Attributes:
         laws: invariants of the simulator; one of them must be violated.
-        profile, workload: names of the faults and of the clients in `tests.simulation`.
+        profile, workload: names of the faults and of the clients in `jepsen.simulation`.
         nodes: number of nodes; by default that of the profile.
         seconds: virtual time under faults for each seed.
         budget: number of seeds within which the bug must be found.

@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from coterie.cli import processes
+from coterie.launcher import processes
 from tests.docs.pages import ROOT
 
 # Timeout for examples that hang.

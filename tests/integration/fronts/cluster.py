@@ -8,8 +8,8 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
+from coterie.config.values import Address
 from coterie.fronts.registry import MODULES
-from coterie.node.config import Address
 from jepsen.ports import claimed_ports
 from tests.integration.cluster import HOST, NAMES, Cluster
 

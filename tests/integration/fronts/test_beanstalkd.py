@@ -14,7 +14,7 @@ import greenstalk
 import pystalk
 import pytest
 
-from coterie.node.config import Address
+from coterie.config.values import Address
 from jepsen.progress import until
 from tests.fronts.beanstalkd_client import BeanstalkClient
 from tests.integration.fronts.cluster import FrontCluster

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from jepsen.progress import until
+from jepsen.tools import go_programs
 from tests.fronts.goyaad_client import SECOND_NS, GoyaadClient, RpcError
 from tests.integration.fronts.cluster import FrontCluster
-from tests.tools import go_programs
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -12,9 +12,9 @@ import msgspec
 import psycopg
 import pytest
 
+from jepsen.tools import go_programs
 from tests.integration.cluster import NAMES
 from tests.integration.fronts.cluster import FrontCluster
-from tests.tools import go_programs
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

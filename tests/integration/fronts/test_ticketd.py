@@ -13,9 +13,9 @@ import aiohttp
 import pytest
 
 from jepsen.progress import until
+from jepsen.tools import go_programs
 from tests.integration.cluster import NAMES
 from tests.integration.fronts.cluster import FrontCluster
-from tests.tools import go_programs
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from coterie.client.aio import Client
+from jepsen.tools import debian_programs
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import module, running
-from tests.tools import debian_programs
 
 pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.long]
 

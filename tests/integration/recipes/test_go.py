@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from coterie.testing import VirtualCluster
+from jepsen.tools.go_programs import _go
 from tests.integration.recipes.programs import RECIPES
-from tests.tools.go_programs import _go
 
 
 @pytest.mark.long

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 
 from coterie import Client
-from coterie.gateway.principals import root_token
+from coterie.gateway.auth.principals import root_token
 from tests.browser import open_page
 from tests.integration.cluster import NAMES, Cluster, repeated, started
 from tests.integration.recipes.programs import RECIPES, running

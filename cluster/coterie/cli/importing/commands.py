@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from coterie.cli.importing.items import ImportSource, SourceError
-from coterie.cli.options import (
+from coterie.cli.support.options import (
     async_client,
     cluster_options,
     echo_err,
@@ -19,9 +19,9 @@ from coterie.cli.options import (
     setting,
     stacked,
 )
-from coterie.cli.rendering import table
+from coterie.cli.support.rendering import table
+from coterie.config.values import parse_address
 from coterie.errors import CoterieError
-from coterie.node.config import parse_address
 
 if TYPE_CHECKING:
     from coterie.cli.importing.writer import ImportCounts, Importer

@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from coterie.cli.verbs import payload
-from coterie.client.core import path_of
+from coterie.cli.support.verbs import payload
+from coterie.client.rpc.retry import path_of
 
 DELAY_MS_MAX = 3_660 * 86_400_000
 NAME_BYTES_MAX = 200

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from coterie.cli.importing.items import NotImportable, SourceError
 from coterie.cli.importing.writer import Importer
-from coterie.client.core import path_of
+from coterie.client.rpc.retry import path_of
 from coterie.errors import Refused
 
 ROOM: Final = "session-queue"

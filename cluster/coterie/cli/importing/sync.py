@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.cli.importing.items import ImportItem, ImportSource, NotImportable, SourceError
-from coterie.client.core import path_of
+from coterie.client.rpc.retry import path_of
 
 _NS_PER_MS: Final = 1_000_000
 _TIMEOUTS: Final = ("wait_timeout", "accept_timeout", "done_timeout", "unused_destroy_timeout")

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from coterie.cli.importing.items import ImportItem, NotImportable, SourceError
 from coterie.cli.importing.writer import Importer
-from coterie.cli.verbs import payload
-from coterie.client.core import path_of
+from coterie.cli.support.verbs import payload
+from coterie.client.rpc.retry import path_of
 from coterie.fronts.gob.decoder import Decoder
 from coterie.fronts.gob.kinds import GobError
 from coterie.fronts.gob.messages import Messages

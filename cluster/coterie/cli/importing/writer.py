@@ -20,8 +20,8 @@ import msgspec
 
 from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
 from coterie.client.aio import Client
-from coterie.client.core import Request, Response, new_key, path_of
 from coterie.client.refusals import BatchRefused
+from coterie.client.rpc.retry import Request, Response, new_key, path_of
 from coterie.errors import Refused
 
 TIMEOUT_MS: Final = 60_000

@@ -1,1 +1,1 @@
-"""The subcommands of each primitive, which `coterie.cli.verbs` runs."""
+"""The subcommands of each primitive, which `coterie.cli.support.verbs` runs."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from coterie.api.barriers import OPERATIONS
-from coterie.cli.derived import derived
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
     name="barriers",

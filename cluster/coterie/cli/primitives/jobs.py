@@ -9,9 +9,9 @@ import click
 from msgspec.structs import replace
 
 from coterie.api.jobs import OPERATIONS, STATES
-from coterie.cli.completion import NameSource
-from coterie.cli.derived import derived
-from coterie.cli.verbs import (
+from coterie.cli.support.completion import NameSource
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import (
     SESSION_IF_ANY,
     CliParameter,
     PrimitiveCommand,
@@ -20,10 +20,10 @@ from coterie.cli.verbs import (
     part,
     standard_input,
 )
-from coterie.client.core import Request, new_key
+from coterie.client.rpc.retry import Request, new_key
 
 if TYPE_CHECKING:
-    from coterie.client.blocking import BlockingClient
+    from coterie.client.rpc.blocking import BlockingClient
 
 TUBES = NameSource("/v1/tubes", "tubes", "tube")
 _JOBS = part("job", is_many=True)

@@ -7,10 +7,10 @@ from typing import Any
 import click
 
 from coterie.api.locks import OPERATIONS
-from coterie.cli.completion import NameSource
-from coterie.cli.derived import derived
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import (
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.completion import NameSource
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import (
     LOCK_TOKEN,
     OPEN_SESSION,
     PRIORITY,

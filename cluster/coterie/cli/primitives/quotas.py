@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coterie.api.access import OPERATIONS
-from coterie.cli.derived import derived
-from coterie.cli.verbs import PrimitiveCommand, Verb
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import PrimitiveCommand, Verb
 
 GROUP = PrimitiveCommand(
     name="quotas",

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from coterie.api.tickets import OPERATIONS
-from coterie.cli.completion import NameSource
-from coterie.cli.derived import derived
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.completion import NameSource
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
 
 RESOURCES = NameSource("/v1/resources", "resources")
 _TICKET = CliParameter(name="ticket", is_required=True)

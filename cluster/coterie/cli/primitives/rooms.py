@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coterie.api.rooms import OPERATIONS
-from coterie.cli.derived import derived
-from coterie.cli.verbs import CliParameter, PrimitiveCommand, Verb, option
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
 
 GROUP = PrimitiveCommand(
     name="rooms",

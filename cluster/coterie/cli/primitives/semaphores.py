@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from coterie.api.semaphores import OPERATIONS
-from coterie.cli.completion import NameSource
-from coterie.cli.derived import derived
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import OPEN_SESSION, PrimitiveCommand, Verb
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.completion import NameSource
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb
 
 SEMAPHORES = NameSource("/v1/semaphores", "semaphores")
 

@@ -8,9 +8,9 @@ from typing import Any
 import click
 
 from coterie.api.sessions import OPERATIONS
-from coterie.cli.derived import derived
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
 
 
 def with_meta(body: dict[str, Any]) -> dict[str, Any]:

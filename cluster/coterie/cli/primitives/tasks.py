@@ -9,11 +9,11 @@ from typing import Any
 import click
 
 from coterie.api.tasks import OPERATIONS, OVERLAP_RULES
-from coterie.cli.completion import NameSource
-from coterie.cli.derived import derived
 from coterie.cli.primitives.jobs import ERROR, with_error
-from coterie.cli.revoking import only_your_own, revoke_verb
-from coterie.cli.verbs import (
+from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.support.completion import NameSource
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import (
     OPEN_SESSION,
     CliParameter,
     PrimitiveCommand,

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from coterie.api.access import OPERATIONS
-from coterie.cli.derived import derived
-from coterie.cli.verbs import CliParameter, PrimitiveCommand, Verb, option
-from coterie.client.core import Request
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
+from coterie.client.rpc.retry import Request
 
 if TYPE_CHECKING:
-    from coterie.client.blocking import BlockingClient
+    from coterie.client.rpc.blocking import BlockingClient
 
 
 def _with_id(values: dict[str, Any]) -> dict[str, Any]:

@@ -9,19 +9,15 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Literal
 
+from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
-from coterie.client.attempts import MAX_FAILURES, Attempt, AttemptService
 from coterie.client.barriers import Barrier
-from coterie.client.clock import now_ms
-from coterie.client.core import DEFAULT_ENDPOINTS, Policy, Request, Response
-from coterie.client.elections import Election, Leader
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.held import Acquirable, Held, State
 from coterie.client.holdings import Candidacy, Claim, HeldBySession, Lock, Locks, Offer, Units
 from coterie.client.jobs import DeadLetter, Job, Moment, OnError, PutJob, Tube, Worker
-from coterie.client.lease import Lease
-from coterie.client.payloads import Payload
-from coterie.client.renewer import OnState
+from coterie.client.leases.held import Acquirable, Held, State
+from coterie.client.leases.lease import Lease
+from coterie.client.leases.renewer import OnState
 from coterie.client.responses import (
     ClusterState,
     Leadership,
@@ -33,8 +29,11 @@ from coterie.client.responses import (
     TokenCheck,
 )
 from coterie.client.rooms import Place, PlaceStatus, Room
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.events import WatchItem
+from coterie.client.rpc.payloads import Payload
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, Request, Response
 from coterie.client.semaphores import Resource, Semaphore
-from coterie.client.service import GRACE, Handler, Service
 from coterie.client.session import Session
 from coterie.client.sync.mixins import (
     AcquirableMixin,
@@ -48,8 +47,9 @@ from coterie.client.sync.mixins import (
     in_thread,
 )
 from coterie.client.tasks import Pool, Runner, Task
-from coterie.client.watching import WatchItem
-from coterie.durations import Length
+from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
+from coterie.client.workers.elections import Election, Leader
+from coterie.client.workers.service import GRACE, Handler, Service
 
 
 class SyncClient(ClientMixin):
@@ -368,7 +368,7 @@ class SyncClient(ClientMixin):
             policy: retry policy of this call, instead of the client's.
 
         Examples:
-            >>> from coterie.client.core import Request
+            >>> from coterie.client.rpc.retry import Request
             >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
             >>> response.body["locks"]
             []

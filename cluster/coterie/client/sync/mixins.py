@@ -15,15 +15,15 @@ from contextlib import nullcontext, suppress
 from functools import partial, wraps
 from typing import Any, ClassVar, Self, TypeVar, overload
 
+from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
-from coterie.client.held import Acquirable
 from coterie.client.jobs import Job
-from coterie.client.service import Handler, Service
+from coterie.client.leases.held import Acquirable
 from coterie.client.session import Session
-from coterie.client.signals import on_signals
 from coterie.client.sync.portal import Closing, Portal, Statement, leaving, statement_of, tell
 from coterie.client.tasks import Runner
-from coterie.durations import Length
+from coterie.client.workers.service import Handler, Service
+from coterie.client.workers.signals import on_signals
 from coterie.errors import CoterieError, LockLost
 
 F = TypeVar("F", bound=Handler[Any])

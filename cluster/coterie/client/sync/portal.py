@@ -27,8 +27,8 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
-from coterie.client.clock import now_ms
-from coterie.client.renewer import CALLER, caller
+from coterie.client.leases.renewer import CALLER, caller
+from coterie.client.rpc.clock import now_ms
 
 T = TypeVar("T")
 

@@ -12,7 +12,6 @@ from types import MappingProxyType
 from typing import Final, TypeAlias
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome
 from coterie.api.batch import Batch, Batched
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
@@ -39,14 +38,15 @@ from coterie.api.jobs import (
     TubeKicked,
     TubePaused,
 )
+from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, DiskFull, MemoryFull, ShuttingDown
 from coterie.fronts.beanstalkd import replies, stats
 from coterie.fronts.beanstalkd.parser import BeanstalkdRequest, Parser
 from coterie.fronts.beanstalkd.stats import BeanstalkdStats
 from coterie.fronts.beanstalkd.tubes import DEFAULT, TubesInUse
-from coterie.fronts.front import FrontContext
-from coterie.fronts.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
-from coterie.fronts.tcp import READ_BYTES, ClientReader
+from coterie.fronts.shared.front import FrontContext
+from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
+from coterie.fronts.shared.tcp import READ_BYTES, ClientReader
 
 SAFETY_MARGIN_MS: Final = 1_000
 """In this time before a reservation ends, the client gets DEADLINE_SOON instead of waiting."""

@@ -8,13 +8,13 @@ import ssl
 from contextlib import suppress
 from typing import Final
 
+from coterie.config.settings import Config
 from coterie.fronts.beanstalkd.connection import BeanstalkdConnection
 from coterie.fronts.beanstalkd.stats import BeanstalkdStats
 from coterie.fronts.beanstalkd.tubes import TubesInUse
-from coterie.fronts.front import Front, FrontContext
-from coterie.fronts.sessions import SessionKeeper
-from coterie.fronts.tcp import ClientReader, TcpServer
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
+from coterie.fronts.shared.sessions import SessionKeeper
+from coterie.fronts.shared.tcp import ClientReader, TcpServer
 
 _NAME_BYTES: Final = 8
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from coterie.api import limits
-from coterie.api.base import QueueFull
 from coterie.api.jobs import KeepTubes
+from coterie.api.schema.base import QueueFull
 from coterie.errors import CoterieError
-from coterie.fronts.node_client import NodeClient
-from coterie.fronts.sessions import ConnectionSession, SessionKeeper, SessionRefused
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused
 
 DEFAULT: Final = "default"
 

@@ -27,12 +27,12 @@ from coterie.fronts.gohttp.messages import (
     Serve,
     error_response,
 )
-from coterie.http.connection import Connection, ServerState
-from coterie.http.dates import date
-from coterie.http.heads import BadHead, HeadReader, RequestHead, RequestReader
-from coterie.http.limits import Limits
-from coterie.http.server import Server
-from coterie.node.clock import monotonic
+from coterie.host.clock import monotonic
+from coterie.net.connection import Connection, ServerState
+from coterie.net.dates import date
+from coterie.net.heads import BadHead, HeadReader, RequestHead, RequestReader
+from coterie.net.http import Server
+from coterie.net.limits import Limits
 
 CONNECTIONS_MAX: Final = 16_384
 BODY_TIMEOUT_S: Final = 60.0

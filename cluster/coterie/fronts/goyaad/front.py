@@ -25,7 +25,6 @@ from typing import Any, Final, TypeAlias
 import structlog
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, QueueFull, Refusal
 from coterie.api.jobs import (
     STATES,
     CancelJob,
@@ -40,8 +39,9 @@ from coterie.api.jobs import (
     ReserveJobs,
     ReturnJob,
 )
+from coterie.api.schema.base import Command, Outcome, QueueFull, Refusal
+from coterie.config.settings import Config
 from coterie.errors import CoterieError, ShuttingDown
-from coterie.fronts.front import Front, FrontContext
 from coterie.fronts.gob.kinds import INT, STRING, Kind
 from coterie.fronts.goyaad.names import id_of, key_of, number_of
 from coterie.fronts.goyaad.rpc import (
@@ -54,11 +54,11 @@ from coterie.fronts.goyaad.rpc import (
     RpcRequest,
     RpcWriter,
 )
-from coterie.fronts.node_client import NodeClient
-from coterie.fronts.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
-from coterie.fronts.tcp import READ_BYTES, ClientReader, TcpServer
-from coterie.machine.jobs.tubes import RESERVED
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
+from coterie.fronts.shared.tcp import READ_BYTES, ClientReader, TcpServer
+from coterie.machine.primitives.jobs.tubes import RESERVED
 from coterie.node.pending import Reply, RequestFailed
 
 TUBE: Final = "default"

@@ -18,8 +18,8 @@ from coterie.fronts.postgres.sql import Control
 from coterie.fronts.postgres.statements import Prepared, Statements
 from coterie.fronts.postgres.wire import Bind, Column, Malformed
 from coterie.fronts.sessionlock.errors import SqlError
-from coterie.fronts.tcp import READ_BYTES, ClientReader
-from coterie.http.tls import lacks_certificate
+from coterie.fronts.shared.tcp import READ_BYTES, ClientReader
+from coterie.net.tls import lacks_certificate
 
 WRITTEN_BYTES: Final = 64 * 1024
 START_UP_S: Final = 60.0

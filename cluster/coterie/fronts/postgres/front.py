@@ -6,12 +6,12 @@ import asyncio
 import ssl
 from typing import Final
 
-from coterie.fronts.front import Front, FrontContext
+from coterie.config.settings import Config
 from coterie.fronts.postgres.connection import ConnectionHooks, PostgresConnection
 from coterie.fronts.postgres.functions import ConnectionInfo, Functions, parse_columns
 from coterie.fronts.sessionlock.functions import SessionLock
-from coterie.fronts.tcp import ClientReader, TcpServer
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
+from coterie.fronts.shared.tcp import ClientReader, TcpServer
 from coterie.wire.commands import is_name
 
 _SECRET_BYTES: Final = 4

@@ -16,8 +16,15 @@ from contextlib import contextmanager
 from typing import Final, TypeVar
 
 from coterie.api import limits
-from coterie.api.base import Command, Outcome, QueueFull, Refusal, SessionExpired, SessionNotFound
 from coterie.api.revocations import Revoked
+from coterie.api.schema.base import (
+    Command,
+    Outcome,
+    QueueFull,
+    Refusal,
+    SessionExpired,
+    SessionNotFound,
+)
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
 from coterie.api.tasks import (
     AssignedTask,
@@ -29,9 +36,9 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.errors import CoterieError, Refused
-from coterie.fronts.node_client import NodeClient
 from coterie.fronts.sessionlock.errors import SqlError
-from coterie.machine.tasks.pools import Pool
+from coterie.fronts.shared.node_client import NodeClient
+from coterie.machine.primitives.tasks.pools import Pool
 from coterie.wire.commands import is_name
 
 POOL: Final = "session-lock"

@@ -25,14 +25,14 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
-from coterie.fronts.front import Front, FrontContext
+from coterie.config.settings import Config
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, Handler, json_response
 from coterie.fronts.gohttp.routers import ServeMux
 from coterie.fronts.gohttp.server import GoServer
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.fronts.sessionlock.functions import POOL, SessionLock
-from coterie.http import browsers
-from coterie.node.config import Config
+from coterie.fronts.shared.front import Front, FrontContext
+from coterie.net import browsers
 from coterie.wire.commands import is_name
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -8,8 +8,8 @@ from http import HTTPStatus
 from typing import Final
 
 from coterie.api import limits
-from coterie.api.base import NotHolder, Outcome, QueueFull, SessionExpired, SessionNotFound
 from coterie.api.revocations import Revoked
+from coterie.api.schema.base import NotHolder, Outcome, QueueFull, SessionExpired, SessionNotFound
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
 from coterie.api.tickets import (
     ClaimTicket,
@@ -26,7 +26,7 @@ from coterie.api.tickets import (
     UnlockResource,
     WrongKind,
 )
-from coterie.fronts.front import Front, FrontContext
+from coterie.config.settings import Config
 from coterie.fronts.gohttp import queries
 from coterie.fronts.gohttp.gojson import encode, encode_map
 from coterie.fronts.gohttp.messages import (
@@ -39,12 +39,12 @@ from coterie.fronts.gohttp.messages import (
 )
 from coterie.fronts.gohttp.routers import HttpRouter
 from coterie.fronts.gohttp.server import GoServer
+from coterie.fronts.shared.front import Front, FrontContext
 from coterie.fronts.ticketd import views
 from coterie.fronts.ticketd.status import status
 from coterie.fronts.ticketd.views import ClientData
-from coterie.http import browsers
-from coterie.machine import ksuids
-from coterie.node.config import Config
+from coterie.machine.kernel import ksuids
+from coterie.net import browsers
 from coterie.wire.commands import is_name
 
 DATA_BYTES_MAX: Final = 1024

@@ -9,9 +9,9 @@ import msgspec
 
 from coterie.api.tickets import TicketClaimed, TicketView
 from coterie.fronts.gohttp.gojson import go_map
+from coterie.machine.kernel.sessions import Session
 from coterie.machine.machine import Machine
-from coterie.machine.sessions import Session
-from coterie.machine.tickets.resources import CLAIMED, ISSUED, KIND, Resource
+from coterie.machine.primitives.tickets.resources import CLAIMED, ISSUED, KIND, Resource
 
 Document = dict[str, Any]
 

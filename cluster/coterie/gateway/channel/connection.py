@@ -12,8 +12,6 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from coterie import websocket
-from coterie.api.base import Command
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
     CANCEL,
@@ -23,16 +21,18 @@ from coterie.api.channel import (
     UNIDENTIFIED_CBOR_BYTES_MAX,
     WATCHES_MAX,
 )
+from coterie.api.schema.base import Command
 from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.gateway import rendering
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, RoutePlan
+from coterie.gateway.operations.parsing import ParsedRequest
+from coterie.gateway.operations.route import Stream
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.requests import ParsedRequest
-from coterie.gateway.routes import Stream
-from coterie.http.connection import UNREAD_BYTES_HIGH, Connection
-from coterie.http.limits import BUFFERS, UNCOUNTED_BYTES
+from coterie.net import websocket
+from coterie.net.connection import UNREAD_BYTES_HIGH, Connection
+from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES
 from coterie.node.pending import Reply, RequestAnswered
 
 if TYPE_CHECKING:

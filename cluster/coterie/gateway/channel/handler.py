@@ -9,20 +9,19 @@ from typing import Final, NamedTuple
 import msgspec
 import structlog
 
-from coterie import websocket
 from coterie.api.channel import CBOR, JSON, PATH
 from coterie.gateway import replies
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.messages import Headers, Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import ApiHandler, RoutePlan, UnknownRoute
+from coterie.gateway.operations.parsing import bad_request
+from coterie.gateway.operations.route import Stream
 from coterie.gateway.rendering import CLUSTER_HEADER
 from coterie.gateway.replies import Problem
-from coterie.gateway.requests import bad_request
-from coterie.gateway.routes import Stream
-from coterie.http import browsers
-from coterie.http.connection import CACHED_HEAD_BYTES_MAX, CACHED_HEADS_MAX, Connection
-from coterie.http.heads import RequestHead
+from coterie.net import browsers, websocket
+from coterie.net.connection import CACHED_HEAD_BYTES_MAX, CACHED_HEADS_MAX, Connection
+from coterie.net.heads import RequestHead
 
 _TURNS_S: Final = 0.005
 """Time for the operations of all channels in each iteration of the event loop."""

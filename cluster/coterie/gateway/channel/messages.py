@@ -10,11 +10,11 @@ from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from coterie import websocket
 from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
 from coterie.gateway import replies
+from coterie.gateway.operations.parsing import TOO_MANY_VALUES, VALUES_MAX
 from coterie.gateway.replies import Response
-from coterie.gateway.requests import TOO_MANY_VALUES, VALUES_MAX
+from coterie.net import websocket
 from coterie.wire import cbor
 
 B = TypeVar("B")

@@ -14,9 +14,9 @@ from sortedcontainers import SortedList
 
 from coterie.api.channel import SESSIONS_MAX
 from coterie.api.primitives import HELD_KINDS
+from coterie.gateway.events.matching import event_fields
 from coterie.gateway.exchange import ApiHandler
-from coterie.gateway.matching import event_fields
-from coterie.machine.events import Event
+from coterie.machine.kernel.events import Event
 
 if TYPE_CHECKING:
     from coterie.gateway.channel.connection import Channel, ChannelExchange

@@ -7,9 +7,9 @@ from typing import Final
 
 import msgspec
 
-from coterie.api.base import Outcome
 from coterie.api.contract import OUTCOMES
 from coterie.api.problems import REFUSALS
+from coterie.api.schema.base import Outcome
 from coterie.gateway.replies import base, batch
 from coterie.gateway.replies.base import (
     ACCESS_CODES,

@@ -7,8 +7,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from coterie.api.fields import Octets
 from coterie.api.problems import KINDS
+from coterie.api.schema.fields import Octets
 from coterie.errors import CoterieError, Refused
 from coterie.wire import cbor
 

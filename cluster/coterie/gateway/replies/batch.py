@@ -7,8 +7,8 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from coterie.api.base import Outcome
 from coterie.api.batch import Batched, BatchRefused
+from coterie.api.schema.base import Outcome
 from coterie.gateway.replies.base import Problem, Reply, Response
 
 AnyBody = Annotated[Any, msgspec.Meta(description="as in the response to the command alone")]

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple, TypeAlias, Union, get_args, get_origin, get_
 
 import msgspec
 
-from coterie.api.base import Outcome, Refusal, members_of
-from coterie.api.fields import OptionalPayload, Payload, Token, payload_of
+from coterie.api.schema.base import Outcome, Refusal, members_of
+from coterie.api.schema.fields import OptionalPayload, Payload, Token, payload_of
 from coterie.gateway.replies.base import Problem, Reply, Response
 
 Convert: TypeAlias = Callable[[Any], Any]

@@ -1,0 +1,386 @@
+"""Base classes and field types of commands and outcomes, and the outcomes that all primitives share."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import cache
+from types import ModuleType, NoneType
+from typing import (
+    Any,
+    ClassVar,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+import msgspec
+
+from coterie.api.schema.fields import Count, Name, Token
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+DATA_MEMORY_MAX = 0.8
+"""Share of a node's memory limit above which commands that add data are refused."""
+
+OBJECT_MEMORY_MAX = 0.9
+"""The same for commands that add small objects, such as locks. Clients that add data do not block them."""
+Verb: TypeAlias = Literal["read", "use", "admin"]
+"""What a client may do with objects; each verb includes those before it. See `api/access.py`."""
+
+
+class _Texts:
+    """Computes `Command.texts` from the types of the fields, when it is first used."""
+
+    def __get__(self, _: object, command: type[Command]) -> tuple[str, ...]:
+        limits_of_names, texts = get_args(Name)[1], []
+        for name, kind in get_type_hints(command, include_extras=True).items():
+            choices = get_args(kind) if get_args(kind)[1:] == (NoneType,) else (kind,)
+            if name in command.__struct_fields__ and limits_of_names in get_args(choices[0]):
+                texts.append(name)
+        command.texts = tuple(texts)
+        return command.texts
+
+
+WORK_UNKNOWN = 1_000
+"""`Command.work` if it depends on the state, and may be large. A log entry has one such command."""
+
+
+class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """Base of all commands. The integer tag is the command's number in the log: never reuse one.
+
+    Attributes:
+        texts: fields of type `Name`: bounded in bytes and without control characters.
+        internal: fields that the HTTP API does not set: those for clients of older systems. They have
+            defaults.
+        since, newer: the feature level that added the command, and those that added fields later; see
+            `api/schema/levels.py`.
+        is_urgent: it keeps or ends a lease, so it comes before others in the log.
+        renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
+        memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
+            more than this share of its free disk space; see `node/capacity.py`.
+        verb: the right that a client needs; "admin" to configure objects.
+    """
+
+    since: ClassVar[int] = 1
+    newer: ClassVar[Mapping[str, int]] = {}
+    texts: ClassVar[tuple[str, ...]] = _Texts()  # type: ignore[assignment]  # a descriptor
+    internal: ClassVar[tuple[str, ...]] = ()
+    is_urgent: ClassVar[bool] = False
+    renews: ClassVar[bool] = False
+    memory_max: ClassVar[float] = math.inf
+    verb: ClassVar[Verb] = "use"
+
+    @property
+    def work(self) -> int:
+        """Approximate time to apply the command, in units of a simple one."""
+        return 1
+
+    def texts_inside(self) -> Iterable[str]:
+        """Return the names inside lists and other nested fields. They have the limits of `texts`."""
+        return ()
+
+
+class Abandon(Command, frozen=True, tag=7):
+    """The client of an earlier request of the same origin is gone: take it out of its queue."""
+
+    is_urgent: ClassVar[bool] = True
+
+    seq: Count
+
+
+class GrantId(NamedTuple):
+    """A grant: the kind and name of its object, and its fencing token."""
+
+    kind: str
+    name: str
+    token: int
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Base of all outcomes. The integer tag is its number in snapshots: never reuse one.
+
+    An outcome is also the HTTP response: its fields, properties and own constants are the members of
+    the body.
+
+    Attributes:
+        http_statuses: every HTTP status that the response can have. 204 has no body.
+        internal: fields that are not in the response.
+        flatten: field that is not a member of the response, but whose members are.
+        countdowns: fields with a remaining time, which has decreased when a request is repeated.
+        since, newer: as for commands.
+    """
+
+    since: ClassVar[int] = 1
+    newer: ClassVar[Mapping[str, int]] = {}
+    http_statuses: ClassVar[tuple[int, ...]] = (200,)
+    internal: ClassVar[tuple[str, ...]] = ()
+    flatten: ClassVar[str | None] = None
+    countdowns: ClassVar[tuple[str, ...]] = ()
+
+    @property
+    def http_status(self) -> int:
+        """HTTP status of the response. Of two, 201 means that an object was created."""
+        if len(self.http_statuses) == 1:
+            return self.http_statuses[0]
+        return 201 if getattr(self, "created", False) else 200
+
+    @property
+    def location(self) -> str | None:
+        """Path of the object that was created, for the header Location."""
+        return None
+
+    @property
+    def changed_nothing(self) -> bool:
+        """Whether a repeat under the same Idempotency-Key may be tried again."""
+        return False
+
+    def granted(self) -> tuple[GrantId, ...]:
+        """Return the grants that the response gives to the client."""
+        return ()
+
+
+def declared(kind: type[S], *modules: ModuleType) -> tuple[type[S], ...]:
+    """Return the commands or outcomes that modules declare, in that order: subclasses with a number."""
+    return tuple(
+        found
+        for module in modules
+        for found in vars(module).values()
+        if isinstance(found, type)
+        and issubclass(found, kind)
+        and found.__module__ == module.__name__
+        and found.__struct_config__.tag is not None
+    )
+
+
+@cache
+def members_of(kind: Any) -> dict[str, Any]:
+    """Return the members of the response with their types: public fields, properties, constants.
+
+    Args:
+        kind: an outcome, or a Struct or named tuple inside one. `is_text` is not a member, because
+            it only describes another field.
+    """
+    hints = get_type_hints(kind, include_extras=True)
+    hidden = {"is_text", *getattr(kind, "internal", ())}
+    fields = kind._fields if issubclass(kind, tuple) else kind.__struct_fields__
+    members = {name: hints[name] for name in fields if name not in hidden}
+    for name, value in vars(kind).items():
+        if isinstance(value, property) and not hasattr(Outcome, name):
+            members[name] = get_type_hints(value.fget, include_extras=True)["return"]
+        elif get_origin(hints.get(name)) is ClassVar and name not in get_type_hints(Refusal):
+            members[name] = get_args(hints[name])[0]
+    return members
+
+
+class Refusal(Outcome, frozen=True):
+    """Base of outcomes that changed nothing: the command certainly did not take effect.
+
+    It is also a problem document (RFC 9457), whose title is the first line of the docstring.
+
+    Attributes:
+        code: stable name of the problem.
+        retryable: the same request may succeed later.
+        retry_after_s: when to try again, for the header Retry-After.
+    """
+
+    http_statuses: ClassVar[tuple[int, ...]] = (409,)
+    code: ClassVar[str]
+    retryable: ClassVar[bool] = False
+    retry_after_s: ClassVar[int | None] = None
+
+    @property
+    def changed_nothing(self) -> bool:
+        return True
+
+    def detail(self) -> str:
+        """Return the error message: the problem and its solution."""
+        raise NotImplementedError
+
+    def reason(self) -> dict[str, object]:
+        """Return the members that the problem document has beside the standard ones."""
+        return {name: getattr(self, name) for name in members_of(type(self))}
+
+
+class NotFound(Refusal, frozen=True):
+    """Base of refusals because an object does not exist."""
+
+    http_statuses: ClassVar[tuple[int, ...]] = (404,)
+
+
+class Occupied(Refusal, frozen=True):
+    """Base of refusals because other clients are inside or ahead: a longer wait may help."""
+
+    retryable: ClassVar[bool] = True
+
+    def _advice(self, queue_length: int, position: int) -> str:
+        """Return the end of `detail` for a request that would have a position in a queue."""
+        return (
+            f"{queue_length} in its queue, your position is {position}; ask with a longer wait or "
+            "later"
+        )
+
+
+class SessionNotFound(NotFound, frozen=True, tag=5):
+    """No such session."""
+
+    code: ClassVar[str] = "session_not_found"
+
+    session: str
+
+    def detail(self) -> str:
+        return f'session "{self.session}" is unknown; open one with POST /v1/sessions'
+
+
+class SessionExpired(Refusal, frozen=True, tag=6):
+    """The session has ended."""
+
+    code: ClassVar[str] = "session_expired"
+    http_statuses: ClassVar[tuple[int, ...]] = (410,)
+
+    session: str
+
+    def detail(self) -> str:
+        return f'session "{self.session}" has ended, and what it held is freed; open a new one'
+
+
+SESSION_GONE = (SessionNotFound, SessionExpired)
+"""Refusals of every command of a session."""
+
+
+class Queued(Outcome, frozen=True, tag=8):
+    """The request waits in a queue; its final outcome follows under the same request id.
+
+    `position` counts from 1; 0: the queue has no order.
+    """
+
+    name: str
+    position: int
+
+
+class StaleToken(Refusal, frozen=True, tag=11):
+    """The token is no longer valid.
+
+    `token` was sent, `current_token` is of the newest grant.
+    """
+
+    code: ClassVar[str] = "stale_token"
+
+    name: str
+    token: Token
+    current_token: Token
+    kind: str = "lock"
+
+    def detail(self) -> str:
+        return (
+            f'{self.kind} "{self.name}": token {self.token} is stale, '
+            f"current {self.current_token}; acquire again"
+        )
+
+
+class NotHolder(Refusal, frozen=True, tag=12):
+    """The session is not the holder."""
+
+    code: ClassVar[str] = "not_holder"
+
+    name: str
+    session: str
+    kind: str = "lock"
+
+    def detail(self) -> str:
+        by = f" by session {self.session}" if self.session else ""
+        return f'{self.kind} "{self.name}" is not held{by}; acquire it first'
+
+
+class GrantEnded(Refusal, frozen=True, tag=180):
+    """The request was granted earlier, but the grant has ended since."""
+
+    since: ClassVar[int] = 2
+    code: ClassVar[str] = "grant_ended"
+
+    kind: str
+    name: str
+    token: Token
+
+    def detail(self) -> str:
+        return (
+            f'{self.kind} "{self.name}": the grant with token {self.token} has ended; request it '
+            "again with a new Idempotency-Key"
+        )
+
+
+class QueueFull(Refusal, frozen=True, tag=13):
+    """A limit of the cluster is reached.
+
+    `what` is in the plural, as in "sessions" or "waiters of a lock".
+    """
+
+    code: ClassVar[str] = "queue_full"
+    http_statuses: ClassVar[tuple[int, ...]] = (429,)
+    retryable: ClassVar[bool] = True
+    retry_after_s: ClassVar[int | None] = 1
+
+    what: str
+    limit: int
+
+    def detail(self) -> str:
+        return f"the limit of {self.limit} {self.what} is reached; try again later"
+
+
+class Abandoned(Outcome, frozen=True, tag=14):
+    """The earlier request left its queue, now or before."""
+
+
+class Withdrawn(Refusal, frozen=True, tag=15):
+    """The request was withdrawn."""
+
+    code: ClassVar[str] = "withdrawn"
+    retryable: ClassVar[bool] = True
+
+    def detail(self) -> str:
+        return "the request left its queue when its client hung up; ask again"
+
+
+class KeyReused(Refusal, frozen=True, tag=16):
+    """The idempotency key belongs to another request."""
+
+    code: ClassVar[str] = "idempotency_key_reused"
+    http_statuses: ClassVar[tuple[int, ...]] = (422,)
+    internal: ClassVar[tuple[str, ...]] = ("key",)
+
+    key: str
+
+    def detail(self) -> str:
+        key = self.key.partition(" ")[0]  # The mark of the principal follows.
+        return (
+            f'Idempotency-Key "{key}" was used for another request; '
+            "use a new key for a new request, and the same body for a repeat"
+        )
+
+
+class Void(Refusal, frozen=True, tag=17):
+    """A late repeat of a settled request, or one from an earlier start of its node: not applied.
+
+    An earlier copy may have been applied, so this is the only refusal that is not definite.
+    """
+
+    code: ClassVar[str] = "timeout"
+
+    def detail(self) -> str:
+        return (
+            "the answer was settled earlier and is no longer known; repeat with the same "
+            "Idempotency-Key, or look at the state"
+        )
+
+
+class Undecodable(Refusal, frozen=True, tag=18):
+    """The command's bytes are not a command that this version knows: not applied."""
+
+    code: ClassVar[str] = "not_supported"
+
+    def detail(self) -> str:
+        return "a node of this cluster does not know this command yet"

@@ -1,0 +1,274 @@
+"""`coterie backup`: save the state of a running cluster to a file."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import IO, TYPE_CHECKING
+
+import click
+import msgspec
+
+from coterie.api.schema.durations import roughly
+from coterie.cli.admin.status import is_empty, request_states, several_clusters
+from coterie.cli.support import exits, rendering
+from coterie.cli.support.options import (
+    Duration,
+    cluster_options,
+    echo_err,
+    exit_with,
+    format_option,
+    timeout_option,
+    tls_context,
+)
+from coterie.client.rpc.authorization import authorization
+
+if TYPE_CHECKING:
+    from coterie.storage.backups import BackupInfo
+
+PIECE_BYTES = 1 << 20
+SILENCE_S_MAX = 60.0
+PAUSE_S = 0.5
+ABANDONED_S = 86_400
+
+EPILOG = """
+\b
+Examples:
+  coterie backup /backups/orders.backup
+  coterie backup - | ssh backup-host 'cat > orders.backup'
+  coterie backup --every 1h --keep 24 /backups
+  coterie backup verify /backups/orders.backup
+
+Exit codes: 0 success, 1 the file cannot be written, or is not a complete backup, 2 invalid arguments,
+4 no node has sent a complete backup.
+"""
+
+
+class _BackupGroup(click.Group):
+    """A group whose first command can be omitted."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert `create`."""
+        if args and args[0] not in {*self.commands, "-h", "--help"}:
+            args = ["create", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group("backup", cls=_BackupGroup, epilog=EPILOG)
+def command() -> None:
+    """Back up a running cluster, and check backups.
+
+    `coterie backup FILE` is short for `coterie backup create FILE`. To use a backup, see
+    `coterie init --from-backup`.
+    """
+
+
+@command.command("create", epilog=EPILOG)
+@click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
+@click.option("--every", "every_ms", type=Duration(1_000), help="Repeat it; FILE is a folder then.")
+@click.option("--keep", type=click.IntRange(1), help="Delete all but the newest; FILE is a folder.")
+@timeout_option("Time limit for finding a node that sends a backup.", "1m")
+@cluster_options
+def create(
+    file: Path,
+    every_ms: int | None,
+    keep: int | None,
+    timeout_ms: int,
+    endpoints: tuple[str, ...],
+) -> None:
+    """Save the state of the cluster to FILE.
+
+    The file appears when it is complete. It includes every write that was acknowledged before the start of the command. If FILE is a folder,
+    the name contains the cluster and the time; with `-`, the backup is written to standard output.
+    """
+    # Remove the unfinished file.
+    signal.signal(
+        signal.SIGTERM, lambda *_: sys.exit(exits.DONE if every_ms else exits.UNAVAILABLE)
+    )
+    is_folder = file.is_dir() or every_ms is not None or keep is not None
+    due_s = time.monotonic()
+    while True:
+        code = _back_up(file, endpoints, timeout_ms / 1_000, is_folder=is_folder, keep=keep)
+        if every_ms is None:
+            exit_with(code)
+        due_s += every_ms / 1_000
+        time.sleep(max(0.0, due_s - time.monotonic()))
+
+
+@command.command("verify")
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
+@format_option
+def verify(file: Path, output: str | None) -> None:
+    """Check that FILE can be restored, and show its contents."""
+    from coterie.node.recovery import read_backup
+    from coterie.storage.backups import BackupInvalid
+
+    try:
+        info, machine = read_backup(file)
+    except (BackupInvalid, OSError, ValueError) as error:
+        exit_with(exits.REFUSED, f"coterie backup: {error}")
+    counts = msgspec.to_builtins(machine.counts())
+    fields = {
+        "cluster": info.cluster,
+        "node": info.node,
+        "time": _time_of(info),
+        "index": info.index,
+        "term": info.term,
+        "last_token": info.last_token,
+        "level": info.level,
+        "version": info.version,
+        "bytes": file.stat().st_size,
+        "contents": {key: count for key, count in counts.items() if count},
+    }
+    text = rendering.detail(fields, rendering.format_of(output))
+    rendering.echo(output, fields, name=info.cluster, text=text)
+
+
+def _back_up(
+    file: Path, endpoints: tuple[str, ...], timeout_s: float, *, is_folder: bool, keep: int | None
+) -> int:
+    """Make one backup, print one line, and return the exit code."""
+    started_s = time.monotonic()
+    try:
+        states, failures = request_states(endpoints, 1_000)
+        # A backup of the wrong cluster could replace the right ones.
+        if conflict := several_clusters(states):
+            raise _DownloadFailed(conflict)
+        if not failures and all(map(is_empty, states.values())):
+            raise _DownloadFailed(f"{endpoints[0]}: {states[endpoints[0]].why_not_ready}")
+        if str(file) == "-":
+            info, size = _download(endpoints, 0, sys.stdout.buffer)
+            sys.stdout.buffer.flush()
+        else:
+            if is_folder:
+                file.mkdir(parents=True, exist_ok=True)
+            info, size, file = _save(file, endpoints, started_s + timeout_s, is_folder=is_folder)
+            if keep is not None:
+                _delete_old(file.parent, info.cluster, keep)
+    except _DownloadFailed as error:
+        echo_err(f"coterie backup: {error}; nothing was saved")
+        return exits.UNAVAILABLE
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        echo_err(f"coterie backup: cannot write {file}: {reason}; nothing was saved")
+        return exits.REFUSED
+    took = roughly(int((time.monotonic() - started_s) * 1_000))
+    line = f"{_time_of(info)} saved {file}: {size} bytes, position {info.index}, {took}"
+    click.echo(line, err=str(file) == "-")
+    return exits.DONE
+
+
+class _DownloadFailed(Exception):
+    """No node has sent a complete backup."""
+
+
+def _save(
+    file: Path, endpoints: tuple[str, ...], until_s: float, *, is_folder: bool
+) -> tuple[BackupInfo, int, Path]:
+    """Write to a temporary file, and rename it when it is complete and durable."""
+    folder = file if is_folder else file.parent
+    temporary = folder / f".{'new' if is_folder else file.name}.{os.getpid()}.backup.tmp"
+    try:
+        # The backup contains the data and the session ids of all clients.
+        temporary.touch(mode=0o600)
+        with temporary.open("wb") as opened:
+            info, size = _download(endpoints, until_s, opened)
+            opened.flush()
+            os.fsync(opened.fileno())
+        if is_folder:
+            at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
+            file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}.backup"
+        temporary.rename(file)
+    finally:
+        temporary.unlink(missing_ok=True)
+    directory = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+    return info, size, file
+
+
+def _delete_old(folder: Path, cluster: str, keep: int) -> None:
+    """Delete the oldest backups of a cluster, and files of processes that were killed."""
+    own = re.compile(rf"{re.escape(cluster)}-[0-9]{{8}}T[0-9]{{6}}Z\.backup")
+    for old in sorted(path for path in folder.iterdir() if own.fullmatch(path.name))[:-keep]:
+        old.unlink(missing_ok=True)
+    for left in folder.glob(".new.*.backup.tmp"):
+        with contextlib.suppress(FileNotFoundError):
+            if left.stat().st_mtime < time.time() - ABANDONED_S:
+                left.unlink()
+
+
+def _download(
+    endpoints: tuple[str, ...], until_s: float, file: IO[bytes]
+) -> tuple[BackupInfo, int]:
+    """Write the backup of the first node that sends a complete one.
+
+    Args:
+        until_s: start no attempt after this monotonic time, except for the first one at each node.
+
+    Raises:
+        _DownloadFailed: none of them did.
+        OSError: the file cannot be written.
+    """
+    from coterie.storage.backups import BackupInvalid, BackupReader
+
+    while True:
+        failures = []
+        for url in endpoints:
+            reader = BackupReader(url)
+            try:
+                for piece in _pieces(url):
+                    reader.feed(piece)
+                    file.write(piece)
+                return reader.finish(), reader.size
+            except (BackupInvalid, _DownloadFailed) as error:
+                failures.append(str(error))
+            if reader.size:
+                if not file.seekable():
+                    raise _DownloadFailed(failures[-1])
+                file.seek(0)
+                file.truncate()
+        if time.monotonic() >= until_s:
+            raise _DownloadFailed("; ".join(failures))
+        time.sleep(PAUSE_S)
+
+
+def _pieces(url: str) -> Iterator[bytes]:
+    """Request a backup from one node.
+
+    Raises:
+        _DownloadFailed: the node cannot send one, or the connection was closed.
+    """
+    import http.client
+    import urllib.error
+    import urllib.request
+
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls_context())
+    )
+    try:
+        request = urllib.request.Request(f"{url}/v1/cluster/backup", headers=authorization())  # noqa: S310 - endpoints are http or https
+        with opener.open(request, timeout=SILENCE_S_MAX) as response:
+            while piece := response.read1(PIECE_BYTES):
+                yield piece
+    except urllib.error.HTTPError as error:
+        with error, contextlib.suppress(ValueError, KeyError, TypeError):
+            raise _DownloadFailed(f"{url}: {json.load(error)['detail']}") from None
+        raise _DownloadFailed(f"{url}: {error}") from None
+    except (OSError, http.client.HTTPException) as error:
+        reason = error.reason if isinstance(error, urllib.error.URLError) else error
+        raise _DownloadFailed(f"{url}: {str(reason) or type(error).__name__}") from None
+
+
+def _time_of(info: BackupInfo) -> str:
+    return f"{datetime.fromtimestamp(info.wall_ms / 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,0 +1,272 @@
+"""Checks of `coterie doctor`. Each returns findings; none leaves anything behind."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import shutil
+import socket
+import statistics
+import tempfile
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from coterie.cli.admin.status import (
+    KEEP_ONE_CLUSTER,
+    Diagnosis,
+    best_of,
+    diverged,
+    judge,
+    role_of,
+    several_clusters,
+)
+from coterie.client.responses import ClusterState
+from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
+from coterie.config.settings import Config, ConfigError
+from coterie.config.values import Address
+from coterie.host.clock import SKEW_MS_MAX, monotonic
+from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
+
+State = Literal["ok", "warning", "wrong"]
+
+SYNCS = 20
+SYNC_MS_SLOW = 20.0
+"""Every write waits for one sync on a majority of nodes."""
+SYNC_MS_BAD = 200.0
+"""Half of the shortest default election timeout."""
+FREE_PART_LOW = 0.05
+FILES_FEW = 4_096
+LAG_HIGH = 10_000
+
+
+class Finding(NamedTuple):
+    """The result of one check.
+
+    Attributes:
+        cure: how to fix it; may be empty if the state is ok.
+    """
+
+    check: str
+    state: State
+    found: str
+    cure: str = ""
+
+
+def data_folder(config: Config) -> list[Finding]:
+    """Check that the current user can write to the data folder, or create it."""
+    folder = nearest(config.data)
+    if not os.access(folder, os.W_OK | os.X_OK):
+        return [
+            Finding(
+                "data folder",
+                "wrong",
+                f"{folder} is not writable for user {os.getuid()}",
+                "make the node's user its owner, and run the doctor as that user",
+            )
+        ]
+    note = "" if config.data.exists() else " (created at the first start)"
+    return [Finding("data folder", "ok", f"{config.data}{note}")]
+
+
+def disk_space(config: Config) -> list[Finding]:
+    """Check that there is space for the journal and for two snapshots."""
+    usage = shutil.disk_usage(nearest(config.data))
+    needed = 2 * (config.segment_bytes + config.snapshot_bytes)
+    found = f"{usage.free / 2**30:.1f} of {usage.total / 2**30:.1f} GiB free"
+    cure = "free some space, or use a larger disk: a node stops when its disk is full"
+    if usage.free < needed:
+        found = f"{found}; the node needs {needed / 2**30:.1f} GiB"
+        return [Finding("disk space", "wrong", found, cure)]
+    state: State = "warning" if usage.free < FREE_PART_LOW * usage.total else "ok"
+    return [Finding("disk space", state, found, cure if state != "ok" else "")]
+
+
+def sync_speed(config: Config) -> list[Finding]:
+    """Measure how long the disk takes to sync 4 KiB."""
+    folder = nearest(config.data)
+    times_ms = []
+    try:
+        with tempfile.TemporaryDirectory(prefix=".coterie-doctor-", dir=folder) as scratch:
+            disk = OsDisk(Path(scratch))
+            try:
+                file = disk.create("probe")
+                for _ in range(SYNCS):
+                    file.append(bytes(4_096))
+                    began_s = monotonic()
+                    file.sync()
+                    times_ms.append((monotonic() - began_s) * 1_000)
+                file.close()
+            finally:
+                disk.close()
+    except (OSError, DiskFailed, DiskLocked) as error:
+        return [Finding("disk sync", "wrong", str(error), "check that the node can write there")]
+    median_ms, worst_ms = statistics.median(times_ms), max(times_ms)
+    found = f"median {median_ms:.1f} ms, maximum {worst_ms:.1f} ms"
+    cure = "use a separate disk for data, ideally an SSD with power-loss protection"
+    if median_ms >= SYNC_MS_BAD:
+        return [Finding("disk sync", "wrong", f"{found}: this causes elections", cure)]
+    state: State = "warning" if median_ms >= SYNC_MS_SLOW else "ok"
+    return [Finding("disk sync", state, found, cure if state != "ok" else "")]
+
+
+def certificate(config: Config, now_s: float) -> list[Finding]:
+    """Check the certificates for other nodes and for clients."""
+    check = "certificate"
+    try:
+        certificates = load_all(config)
+    except ConfigError as error:
+        return [Finding(check, "wrong", "; ".join(error.problems))]
+    findings = []
+    for each in certificates.values():
+        left_s = each.expires_s - now_s
+        found = f"{each.expiring} {validity_text(each.expires_s, now_s)}"
+        state: State = "ok" if left_s >= EXPIRES_SOON_S else "warning" if left_s > 0 else "wrong"
+        cure = "renew it on every node; running nodes load the new files within 30 s"
+        findings.append(Finding(check, state, found, "" if state == "ok" else cure))
+    return findings
+
+
+def open_files() -> list[Finding]:
+    """Check the limit of open files: each client uses one."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY and hard < FILES_FEW:
+        cure = "increase the limit (LimitNOFILE= of the unit, or ulimit -Hn)"
+        return [Finding("open files", "warning", f"limit {hard}", cure)]
+    limit = "no limit" if hard == resource.RLIM_INFINITY else f"limit {hard}"
+    return [Finding("open files", "ok", limit)]
+
+
+def addresses(config: Config, *, is_running: bool) -> list[Finding]:
+    """Check that the node can listen on its addresses.
+
+    Args:
+        is_running: the node is running, so that its addresses are in use.
+    """
+    listeners = {"http": config.http, "listen": config.listen}
+    listeners |= {f"front {name}": address for name, address in config.fronts.items()}
+    return [_address(name, at, is_running=is_running) for name, at in listeners.items()]
+
+
+def _address(name: str, address: Address, *, is_running: bool) -> Finding:
+    check = f"port {name}"
+    try:
+        (family, _, _, _, where), *_ = socket.getaddrinfo(
+            address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(where)
+            # Without this, two sockets could bind to the same port.
+            probe.listen(1)
+    except socket.gaierror as error:
+        return Finding(check, "wrong", f"{address}: {error.strerror}", "correct the host name")
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE and is_running:
+            return Finding(check, "ok", f"{address}, in use by the running node")
+        cures = {
+            errno.EADDRINUSE: "stop the process that uses it (ss -ltnp), or choose another port",
+            errno.EADDRNOTAVAIL: "use the address of an interface of this machine",
+            errno.EACCES: "use a port above 1023, or grant CAP_NET_BIND_SERVICE",
+        }
+        why = error.strerror or str(error)
+        return Finding(check, "wrong", f"{address}: {why}", cures.get(error.errno or 0, ""))
+    return Finding(check, "ok", f"{address}, free")
+
+
+def cluster_health(
+    states: Mapping[str, Diagnosis], failures: Mapping[str, str], config: Config | None
+) -> list[Finding]:
+    """Check the leader, missing and slow nodes, versions, and whether all states are equal.
+
+    Args:
+        states: view of the cluster by endpoint.
+        failures: errors of the other endpoints.
+        config: settings of this node, if it is checked as well.
+    """
+    if conflict := several_clusters(states):
+        return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
+    best = best_of(list(states.values()))
+    findings = [Finding("cluster", "wrong", *problem) for problem in judge(best, failures)[1]]
+    if best is None:
+        return findings
+    if config is not None and best.cluster != config.cluster:
+        found = f"the cluster's name is {best.cluster}, but this node has {config.cluster}"
+        findings.append(
+            Finding("cluster", "wrong", found, "use the same cluster name on all nodes")
+        )
+    if not findings:
+        names = ", ".join(
+            f"{node.id} (learner)" if role_of(node) in {"learner", "joining"} else node.id
+            for node in best.nodes
+        )
+        found = f"leader {best.leader}, term {best.term}; nodes: {names}"
+        findings.append(Finding("cluster", "ok", found))
+    findings += _lags(best) + _versions(best)
+    compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
+    if not diverged(best):
+        found = f"{compared} of {len(best.nodes)} nodes have the same state at index {best.applied}"
+        findings.append(Finding("digests", "ok", found))
+    return findings
+
+
+def _lags(best: ClusterState) -> list[Finding]:
+    slow = [node for node in best.nodes if (node.lag or 0) > LAG_HIGH]
+    cure = "wait; if it does not catch up, its disk or network is too slow for the load"
+    if not slow:
+        most = max((node.lag or 0 for node in best.nodes), default=0)
+        entries = "entry" if most == 1 else "entries"
+        return [Finding("lag", "ok", f"at most {most} {entries}")]
+    return [
+        Finding("lag", "warning", f"{node.id} is {node.lag} entries behind", cure) for node in slow
+    ]
+
+
+def _versions(best: ClusterState) -> list[Finding]:
+    found: dict[str, list[str]] = {}
+    for node in best.nodes:
+        if node.version:
+            found.setdefault(node.version, []).append(node.id)
+    text = "; ".join(f"{version}: {', '.join(nodes)}" for version, nodes in sorted(found.items()))
+    if len(found) > 1:
+        cure = "finish the upgrade, one node at a time, the leader last"
+        return [Finding("versions", "warning", text, cure)]
+    return [Finding("versions", "ok", text or "unknown")]
+
+
+def clock_skew(dates_ms: Mapping[str, int], here_ms: int) -> list[Finding]:
+    """Compare wall clocks. Schedules depend on them, leases do not.
+
+    Args:
+        dates_ms: time of each node, precise to a second.
+        here_ms: time of this machine.
+    """
+    off = {
+        name: there_ms - here_ms
+        for name, there_ms in dates_ms.items()
+        if abs(there_ms - here_ms) > SKEW_MS_MAX
+    }
+    cure = "synchronize the clocks with NTP (timedatectl set-ntp true); locks do not depend on it"
+    findings = [
+        Finding("clock", "warning", f"{name} differs by {off_ms / 1_000:+.0f} s", cure)
+        for name, off_ms in off.items()
+    ]
+    if not findings and dates_ms:
+        found = f"less than {SKEW_MS_MAX / 1_000:.0f} s difference: {', '.join(dates_ms)}"
+        return [Finding("clock", "ok", found)]
+    return findings
+
+
+def nearest(path: Path) -> Path:
+    """Return the path, or its closest parent that exists."""
+    path = path.absolute()
+    while not path.exists():
+        path = path.parent
+    return path
+
+
+def worst(findings: Iterable[Finding]) -> State:
+    """Return the worst state of all findings."""
+    states = {finding.state for finding in findings}
+    return "wrong" if "wrong" in states else "warning" if "warning" in states else "ok"

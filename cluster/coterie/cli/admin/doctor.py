@@ -1,0 +1,216 @@
+"""`coterie doctor`: find problems of a node and its cluster.
+
+It runs the checks of `checks.py` and `peer_probe.py`, and changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from coterie.cli.admin.serve import add_settings, config_option
+from coterie.cli.support import exits
+from coterie.cli.support.options import (
+    EndpointList,
+    exit_with,
+    format_option,
+    timeout_option,
+    tls_context,
+    tls_options,
+    use_certificate_of,
+)
+from coterie.cli.support.rendering import dump, format_of, styled
+from coterie.client.responses import ClusterState
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
+from coterie.config import settings
+from coterie.config.loading import load
+from coterie.config.values import Address
+
+if TYPE_CHECKING:
+    from coterie.cli.admin.checks import Finding
+
+EPILOG = """
+The command accepts the settings of "coterie serve", as options, environment variables or a file, and
+checks this machine and its peers. Without settings, it only checks the cluster at --endpoints.
+
+\b
+Examples:
+  coterie doctor --config /etc/coterie/n1.toml
+  coterie doctor --node n1 --data /var/lib/coterie -o json
+  coterie doctor --endpoints 10.0.0.1:7101,10.0.0.2:7101
+
+Exit codes: 0 no problems (warnings are possible), 1 problems found, 2 invalid settings.
+"""
+
+_MARKS = {"ok": ("ok", "green"), "warning": ("warning", "yellow"), "wrong": ("WRONG", "red")}
+
+
+@click.command("doctor", epilog=EPILOG)
+@config_option
+@click.option(
+    "--endpoints",
+    type=EndpointList(),
+    envvar="COTERIE_ENDPOINTS",
+    help="Nodes of the cluster.  [COTERIE_ENDPOINTS, or this node, or the nodes of this machine]",
+)
+@timeout_option("Time limit for each node.", "3s")
+@tls_options
+@format_option
+def command(
+    file: Path | None,
+    endpoints: tuple[str, ...] | None,
+    timeout_ms: int,
+    output: str | None,
+    **flags: Any,
+) -> None:
+    """Check this node and its cluster, and suggest a fix for each problem."""
+    from coterie.cli.admin.checks import Finding, worst
+
+    output = format_of(output)
+    config = None
+    findings = []
+    if _has_settings(flags, file):
+        try:
+            config = load(flags, os.environ, file=file)
+        except settings.ConfigError as error:
+            findings = [
+                Finding("settings", "wrong", problem, "see coterie serve --help")
+                for problem in error.problems
+            ]
+            _show(findings, output)
+            exit_with(exits.USAGE)
+        if config.access and "COTERIE_ACCESS_TOKEN_FILE" not in os.environ:
+            from coterie.gateway.auth.principals import root_token
+
+            os.environ.setdefault("COTERIE_ACCESS_TOKEN", root_token(config.secret[0].encode()))
+        findings += [Finding("settings", "warning", warning) for warning in config.warnings] or [
+            Finding("settings", "ok", f"node {config.node} of cluster {config.cluster}")
+        ]
+    if config is not None and config.has_https:
+        use_certificate_of(config)
+    findings += asyncio.run(examine(config, endpoints, timeout_ms))
+    _show(findings, output)
+    exit_with(exits.REFUSED if worst(findings) == "wrong" else exits.DONE)
+
+
+add_settings(command)
+
+
+def _has_settings(flags: dict[str, Any], file: Path | None) -> bool:
+    """Return whether options, a file or the environment contain settings of a node."""
+    given = any(value not in (None, ()) for value in flags.values())
+    return (
+        given
+        or file is not None
+        or any(
+            os.environ.get(settings.ENVIRONMENT_PREFIX + name)
+            for name in ("CONFIG", "NODE", "DATA")
+        )
+    )
+
+
+async def examine(
+    config: settings.Config | None, endpoints: Sequence[str] | None, timeout_ms: int
+) -> list[Finding]:
+    """Run all checks that are possible.
+
+    Args:
+        config: settings of the node; None: only check the cluster.
+        endpoints: nodes of the cluster; None: use the node itself, or the nodes of this machine.
+    """
+    from coterie.cli.admin import checks
+    from coterie.cli.admin.peer_probe import probe
+    from coterie.cli.admin.status import request_states
+    from coterie.host.clock import wall_ms
+
+    own: tuple[str, ...] = () if config is None else (_own_url(config),)
+    first = endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=False)
+    states, failures = request_states((*first, *own), timeout_ms)
+    if not endpoints:
+        # Other nodes may have a different view.
+        urls = [url for url in _node_urls(states.values()) if url not in states | failures]
+        more_states, more_failures = request_states(urls, timeout_ms)
+        states |= more_states
+        failures |= more_failures
+    findings: list[Finding] = []
+    if config is not None:
+        own_state = states.get(own[0])
+        is_running = own_state is not None and own_state.node == config.node
+        if own[0] in failures and not endpoints:
+            # Not a failure of the cluster: the node may not have been started yet.
+            found = f"this node does not respond at {own[0]}: {failures.pop(own[0])}"
+            findings.append(checks.Finding("node", "warning", found, "start it: coterie serve"))
+        findings += checks.data_folder(config)
+        findings += checks.disk_space(config)
+        if findings[-2].state == "ok":
+            findings += checks.sync_speed(config)
+        findings += checks.certificate(config, wall_ms() / 1_000)
+        findings += checks.open_files()
+        findings += checks.addresses(config, is_running=is_running)
+        peers = list(config.peers.items())
+        findings += await asyncio.gather(*(probe(config, peer, address) for peer, address in peers))
+    if states or failures:
+        findings += checks.cluster_health(states, failures, config)
+    findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
+    return findings
+
+
+def _own_url(config: settings.Config) -> str:
+    """Return the base URL of the node for a client on this machine."""
+    host = "127.0.0.1" if config.http.is_wildcard else config.http.host
+    scheme = "https" if config.has_https else "http"
+    return f"{scheme}://{Address(host, config.http.port)}"
+
+
+def _node_urls(states: Iterable[ClusterState]) -> list[str]:
+    addresses = (node.http for state in states for node in state.nodes if node.http)
+    return list(dict.fromkeys(at if "://" in at else f"http://{at}" for at in addresses))
+
+
+async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
+    """Compare the clocks of the nodes with this one, by the Date header of their responses."""
+    from email.utils import parsedate_to_datetime
+
+    import aiohttp
+
+    from coterie.cli.admin import checks
+    from coterie.host.clock import wall_ms
+
+    dates_ms: dict[str, int] = {}
+    timeout = aiohttp.ClientTimeout(total=timeout_ms / 1_000)
+    connector = aiohttp.TCPConnector(ssl=tls_context() or True)
+    async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
+        for node, url in urls.items():
+            try:
+                async with http.get(f"{url}/livez") as response:
+                    date = parsedate_to_datetime(response.headers["Date"])
+            except (aiohttp.ClientError, TimeoutError, OSError, KeyError, ValueError):
+                continue
+            dates_ms[node] = round(date.timestamp() * 1_000)
+    return checks.clock_skew(dates_ms, wall_ms())
+
+
+def _show(findings: Sequence[Finding], output: str) -> None:
+    if output in {"json", "yaml"}:
+        click.echo(dump({"findings": [each._asdict() for each in findings]}, output))
+        return
+    if output == "name":
+        for each in findings:
+            if each.state != "ok":
+                click.echo(each.check)
+        return
+    if output == "lines":
+        for each in findings:
+            click.echo("\t".join(each))
+        return
+    width = max((len(each.check) for each in findings), default=0)
+    for each in findings:
+        word, colour = _MARKS[each.state]
+        click.echo(f"{styled(f'{word:<7}', fg=colour)}  {each.check:<{width}}  {each.found}")
+        if each.cure and each.state != "ok":
+            click.echo(f"{'':7}  {'':{width}}  → {each.cure}")

@@ -1,0 +1,261 @@
+"""`coterie members`: add, remove, move and replace nodes of a running cluster."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import Any, Final
+
+import click
+
+from coterie.cli.admin.status import check_one_cluster
+from coterie.cli.support import exits, rendering
+from coterie.cli.support.options import (
+    Duration,
+    blocking_client,
+    child_environ,
+    cluster_options,
+    cluster_state,
+    echo_err,
+    exit_with,
+    request_options,
+    setting,
+    stacked,
+    timeout_option,
+)
+from coterie.client.responses import ClusterState, NodeState
+from coterie.client.rpc.retry import Request, path_of
+from coterie.errors import CoterieError
+
+EPILOG = """
+A new node starts with an empty data folder, the cluster's secret, and `peers` with at least one member.
+
+\b
+Examples:
+  coterie members                                        # all nodes
+  coterie members add n4 10.0.0.4:7201
+  coterie members remove n4
+  coterie members update n3 10.0.0.33:7201               # it has moved with its data
+  coterie members replace n2                             # after it has lost its disk
+  coterie members replace n2 --by n5 10.0.0.5:7201       # by another machine
+
+Exit codes: see coterie --help
+"""
+
+POLL_S: Final = 0.5
+
+wait_option = setting(
+    "--wait wait_ms",
+    Duration(),
+    "10m",
+    "Time limit for the node to receive the log; 0 does not wait.",
+)
+_options = stacked(timeout_option(), cluster_options)
+
+
+@click.group("members", epilog=EPILOG, invoke_without_command=True)
+@request_options
+@click.pass_context
+def command(
+    context: click.Context, timeout_ms: int, endpoints: tuple[str, ...], output: str | None
+) -> None:
+    """Show the nodes of the cluster, or change them while it runs.
+
+    A new node first receives the log, and then becomes a voter. Voters elect the leader and store each
+    write; a majority of them must run. A learner only receives the log.
+    """
+    if context.invoked_subcommand is not None:
+        # Its options have the ones given here as defaults.
+        os.environ.update(child_environ(os.environ, endpoints))
+        return
+    with exits.on_error("coterie members"):
+        check_one_cluster(endpoints)
+    state = _Members(endpoints, timeout_ms).state()
+    names = ("id", "member", "address", "state", "lag", "replaces")
+    nodes = [{name: getattr(node, name) for name in names} for node in state.nodes]
+    rows = [tuple(node.values()) for node in nodes]
+    if rendering.format_of(output) == "lines":
+        text = "\n".join(
+            "\t".join("" if cell is None else str(cell) for cell in row) for row in rows
+        )
+    else:
+        text = rendering.table(("NODE", "MEMBER", "ADDRESS", "STATE", "LAG", "REPLACES"), rows)
+    shown = {"cluster": state.cluster, "cluster_id": state.cluster_id, "nodes": nodes}
+    rendering.echo(output, shown, name="\n".join(node.id for node in state.nodes), text=text)
+
+
+@command.command("add")
+@click.argument("name")
+@click.argument("address", metavar="HOST:PORT")
+@click.option("--learner", is_flag=True, help="Only send it the log; it does not become a voter.")
+@click.option("--replaces", metavar="NODE", help="Remove this node when the new one is a voter.")
+@wait_option
+@_options
+def add(
+    name: str,
+    address: str,
+    learner: bool,
+    replaces: str | None,
+    wait_ms: int,
+    timeout_ms: int,
+    endpoints: tuple[str, ...],
+) -> None:
+    """Add a node, and wait until it is a voter.
+
+    Its peers reach it at HOST:PORT.
+    """
+    members = _Members(endpoints, timeout_ms)
+    body = {"name": name, "address": address, "voter": not learner}
+    members.change("POST", (), body | ({"replaces": replaces} if replaces else {}))
+    members.wait(name, "learner" if learner else "voter", wait_ms)
+
+
+@command.command("remove")
+@click.argument("name")
+@_options
+def remove(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Remove a node. Stop it afterwards; its data folder cannot be used again."""
+    members = _Members(endpoints, timeout_ms)
+    is_member = members.node(name) is not None
+    members.change("DELETE", (name,), may_be_missing=is_member)
+    click.echo(f"{name} is removed; stop it now")
+
+
+@command.command("update")
+@click.argument("name")
+@click.argument("address", metavar="HOST:PORT")
+@_options
+def update(name: str, address: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Change the address at which the other nodes reach a node.
+
+    The node keeps its data folder. Run this before or after it moves.
+    """
+    _Members(endpoints, timeout_ms).change("POST", (name, "update"), {"address": address})
+    click.echo(f"{name} has the address {address}")
+
+
+@command.command("promote")
+@click.argument("name")
+@wait_option
+@_options
+def promote(name: str, wait_ms: int, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Make a learner a voter."""
+    members = _Members(endpoints, timeout_ms)
+    members.change("POST", (name, "promote"))
+    members.wait(name, "voter", wait_ms)
+
+
+@command.command("demote")
+@click.argument("name")
+@_options
+def demote(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Make a voter a learner, for example before a long maintenance."""
+    _Members(endpoints, timeout_ms).change("POST", (name, "demote"))
+    click.echo(f"{name} is a learner")
+
+
+@command.command("replace")
+@click.argument("name")
+@click.option(
+    "--by",
+    type=(str, str),
+    metavar="NODE HOST:PORT",
+    help="A new node that takes its place; else the node comes back with an empty data folder.",
+)
+@wait_option
+@_options
+def replace(
+    name: str,
+    by: tuple[str, str] | None,
+    wait_ms: int,
+    timeout_ms: int,
+    endpoints: tuple[str, ...],
+) -> None:
+    """Replace a node that has lost its data.
+
+    The command waits until the new node is a voter.
+    """
+    members = _Members(endpoints, timeout_ms)
+    node = members.node(name)
+    if by is None and node is not None and node.connected and node.member == "voter":
+        exit_with(
+            exits.REFUSED,
+            f"{name} runs and has its data; to give it an empty data folder, stop it first; to use "
+            "another machine, add --by",
+        )
+    if by is not None or node is None or node.member != "joining":
+        body = {} if by is None else {"by": by[0], "address": by[1]}
+        members.change("POST", (name, "replace"), body)
+    members.wait(name if by is None else by[0], "voter", wait_ms)
+
+
+class _Members:
+    """The members, as seen by the first node that responds."""
+
+    def __init__(self, endpoints: tuple[str, ...], timeout_ms: int) -> None:
+        self._client = blocking_client(endpoints, timeout_ms)
+
+    def state(self) -> ClusterState:
+        """Return the state of the cluster; exit if no node responds."""
+        with exits.on_error("coterie members"):
+            return cluster_state(self._client)
+
+    def node(self, name: str) -> NodeState | None:
+        """Return a node, if it is a member."""
+        return next((node for node in self.state().nodes if node.id == name), None)
+
+    def change(
+        self, method: str, path: tuple[str, ...], body: Any = None, *, may_be_missing: bool = False
+    ) -> None:
+        """Change the members; exit if this is refused.
+
+        Args:
+            may_be_missing: an unknown node is not an error: the client repeats a request whose response was
+                lost.
+        """
+        with exits.on_error("coterie members"):
+            try:
+                self._client.call(Request(method, path_of("cluster", "members", *path), body))
+            except CoterieError as error:
+                if not (may_be_missing and error.code == "node_not_found"):
+                    raise
+
+    def wait(self, name: str, wanted: str, wait_ms: int) -> None:
+        """Wait until a node is a voter or learner with the log; exit if it takes too long."""
+        deadline_s, shown = time.monotonic() + wait_ms / 1_000, ""
+        while True:
+            state = self.state()
+            node = next((node for node in state.nodes if node.id == name), None)
+            if node is None:
+                exit_with(exits.REFUSED, f"{name} was removed by another command")
+            if node.connected and node.member == wanted and node.replaces is None:
+                click.echo(f"{name} is a {wanted}")
+                return
+            progress = _progress(state, node)
+            if progress != shown:
+                echo_err(progress)
+                shown = progress
+            if time.monotonic() >= deadline_s:
+                exit_with(
+                    exits.DONE if wait_ms == 0 else exits.REFUSED,
+                    f"{name} is not a {wanted} yet; this continues without this command",
+                )
+            time.sleep(POLL_S)
+
+
+def _progress(state: ClusterState, node: NodeState) -> str:
+    if not node.connected:
+        peers = ",".join(f"{one.id}={one.address}" for one in state.nodes if one.id != node.id)
+        host = (node.address or "").rpartition(":")[0]
+        return (
+            f"{node.id} does not respond at {node.address}, or is refused. If it runs, its log and its "
+            "/readyz show why. Otherwise, start it there with an empty data folder, the secret of the "
+            "cluster, and the other nodes' settings for access and TLS:\n  coterie serve "
+            f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
+            f"--http {host}:7101 --listen {node.address} --peers {peers}"
+        )
+    if node.member == "voter":
+        return f"{node.id} is a voter; removing {node.replaces}"
+    # In steps of ten percent.
+    done = 10 * (10 * (node.applied or 0) // max(state.commit, 1))
+    return f"{node.id} receives the log: {min(done, 100)} %"

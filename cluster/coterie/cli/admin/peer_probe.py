@@ -1,0 +1,88 @@
+"""Check a peer's address without joining the cluster.
+
+The probe begins a handshake (`replication.handshake`) without an identity. The peer checks the
+secret, the cluster, its own name and the membership before it rejects the missing identity, so its
+error shows which of them is wrong. It stores nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import ssl
+
+from coterie.cli.admin.checks import Finding
+from coterie.config.certificates import Certificates
+from coterie.config.settings import Config
+from coterie.config.values import Address, reason_of
+from coterie.peers.admission import Probe, Reason
+from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused
+
+TIMEOUT_S = 3.0
+
+_CURES = {
+    Reason.SECRET: "use the same secret on both nodes (secret_file, COTERIE_SECRET)",
+    Reason.CLUSTER: "use the same cluster name on both nodes, or correct the address",
+    Reason.WRONG_NODE: "correct the addresses in peers: another node uses this address",
+    Reason.ITSELF: "use a unique name for each node, and check the address in peers",
+    Reason.VERSION: "upgrade the older node: the two versions are too far apart",
+}
+
+
+async def probe(config: Config, peer: str, address: Address) -> Finding:
+    """Return whether a peer would accept this node, as far as it can be told without an identity.
+
+    Args:
+        config: settings of this node.
+    """
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            anonymous = Probe(config.cluster, config.node, [config.secret[0].encode()], {})
+            dialler = Dialler(anonymous, peer, secrets.token_bytes(NONCE_BYTES))
+            if await _handshake(dialler, config, peer, address):
+                return Finding(f"peer {peer}", "ok", f"{address} accepts this node")
+        found = f"{address} closed the connection"
+        cure = "check that it is the peer address of a node, and that both or neither use TLS"
+    except HandshakeRefused as refusal:
+        found = f"{address}: {refusal}"
+        cure = _CURES.get(refusal.reason, "see the log of that node")
+    except TimeoutError:
+        found = f"{address} does not respond"
+        cure = "check that it is the peer address of a node, and the firewall"
+    except ssl.SSLError as error:
+        found = f"{address}: TLS error: {error.reason or error}"
+        cure = "check tls_cert, tls_key and tls_ca"
+    except OSError as error:
+        found = f"{address} is unreachable: {reason_of(error)}"
+        cure = f"check that {peer} is running, its address in peers, and the firewall"
+    return Finding(f"peer {peer}", "wrong", found, cure)
+
+
+async def _handshake(dialler: Dialler, config: Config, peer: str, address: Address) -> bool:
+    """Return whether the peer accepted everything but the identity; False if it disconnected."""
+    context = Certificates(config).client if config.has_tls else None
+    reader, writer = await asyncio.open_connection(
+        *config.connect_to.get(str(address), address),
+        ssl=context,
+        server_hostname=peer if context else None,
+    )
+    has_proved = False
+    try:
+        writer.write(dialler.hello())
+        while True:
+            data = await reader.read(1024)
+            if not data:
+                return False
+            proof = dialler.receive(data)
+            has_proved = has_proved or bool(proof)
+            writer.write(proof)
+    except HandshakeRefused as refusal:
+        # The identity is checked last, after our proof that we know the secret.
+        if refusal.reason is Reason.MALFORMED and has_proved:
+            return True
+        raise
+    finally:
+        writer.close()
+        with contextlib.suppress(OSError, ssl.SSLError):
+            await writer.wait_closed()

@@ -1,0 +1,1 @@
+"""Commands for trying Coterie on one machine."""

@@ -1,0 +1,100 @@
+"""`coterie batch`: several commands in one request."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import click
+
+from coterie.cli.support.verbs import CliParameter, Verb, command_alone, option, read_input
+
+
+def read_commands(values: dict[str, Any]) -> dict[str, Any]:
+    """Replace the name of the file by its commands.
+
+    Raises:
+        click.BadParameter: the file is not readable or not valid.
+    """
+    file = values["commands"]
+    try:
+        commands = parse_commands(read_input(file, "FILE").decode())
+    except ValueError as error:
+        raise click.BadParameter(f"{file}: {error}", param_hint="FILE") from None
+    return {**values, "commands": commands}
+
+
+def parse_commands(text: str) -> list[Any]:
+    """Parse a JSON list, an object with the field `commands`, or one command per line.
+
+    A line is an object, or `METHOD PATH` with an optional object of fields. Empty lines and lines
+    that start with `#` are ignored.
+
+    Raises:
+        ValueError: a line is not valid; the message contains its number.
+    """
+    try:
+        whole = json.loads(text)
+    except ValueError:
+        whole = None
+    if isinstance(whole, dict) and "call" not in whole:
+        whole = whole.get("commands")
+    if isinstance(whole, list):
+        return whole
+    return [
+        _parse_line(line.strip(), number)
+        for number, line in enumerate(text.splitlines(), 1)
+        if line.strip() and not line.lstrip().startswith("#")
+    ]
+
+
+def _parse_line(line: str, number: int) -> dict[str, Any]:
+    at = line.find("{")
+    head, body = (line, "") if at < 0 else (line[:at], line[at:])
+    try:
+        fields = json.loads(body) if body else {}
+    except ValueError as error:
+        raise ValueError(f"line {number}: {error}") from None
+    if not head.strip():
+        if not isinstance(fields, dict) or "call" not in fields:
+            raise ValueError(f'line {number}: "call" is missing')
+        return fields
+    if len(head.split()) != 2:
+        raise ValueError(f"line {number}: expected an object, or METHOD PATH {{…}}")
+    # Not in a "body" object: jobs have a field with that name.
+    return {"call": " ".join(head.split()), **fields}
+
+
+def numbered(response: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the number, status and summary of each response in the batch."""
+    rows = []
+    for number, each in enumerate(response["answers"], 1):
+        body = each["body"] or {}
+        summary = body.get("detail") or json.dumps(body, ensure_ascii=False)
+        rows.append({"at": number, "status": each["status"], "answer": summary})
+    return rows
+
+
+VERB = Verb(
+    name="batch",
+    summary="Run several commands in one step; exit code 1 if one of them is refused.",
+    call="POST /v1/batch",
+    parameters=(
+        CliParameter(name="commands", is_required=True, metavar="FILE"),
+        option("atomic", "Run all commands, or none if one would be refused.", kind="switch"),
+    ),
+    prepare=read_commands,
+    view=numbered,
+    columns=("at", "status", "answer"),
+    id_field="status",
+    success=lambda response: all(each["status"] < 400 for each in response["answers"]),
+    details="FILE contains a JSON list of commands in the format of the API, or one command per line: "
+    "an object, or METHOD PATH and an object with the fields. - is standard input.",
+    examples=(
+        'echo \'POST /v1/tubes/mail/jobs {"body": "hello"}\' > step.txt',
+        'echo \'POST /v1/tubes/mail/jobs {"body": "world", "delay": "1h"}\' >> step.txt',
+        "coterie batch step.txt --atomic",
+        'echo \'[{"call": "PUT /v1/semaphores/printers", "limit": 3}]\' | coterie batch - -o json',
+    ),
+)
+command = command_alone(VERB)

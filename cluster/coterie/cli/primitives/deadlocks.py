@@ -1,0 +1,36 @@
+"""`coterie deadlocks`: the sessions that wait for each other."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coterie.cli.support.rendering import rows
+from coterie.cli.support.verbs import Verb, command_alone
+
+_COLUMNS = ("session", "want", "blocked_by")
+
+
+def render(response: dict[str, Any]) -> str:
+    """Return each cycle with its advice."""
+    parts = [
+        f"{rows(deadlock['circle'], _COLUMNS, 'table')}\n{deadlock['advice']}"
+        for deadlock in response["deadlocks"]
+    ] or ["no deadlocks found"]
+    if response["deadlocks"]:
+        parts.append("To end one of these sessions, run: coterie sessions revoke SESSION")
+    if not response["complete"]:
+        parts.append('Not all sessions were checked; "coterie explain" checks a certain one.')
+    return "\n\n".join(parts)
+
+
+VERB = Verb(
+    name="deadlocks",
+    summary="List the sessions that wait for each other.",
+    call="GET /v1/deadlocks",
+    render=render,
+    view=lambda response: [step for one in response["deadlocks"] for step in one["circle"]],
+    columns=_COLUMNS,
+    id_field="session",
+    examples=("coterie deadlocks",),
+)
+command = command_alone(VERB)

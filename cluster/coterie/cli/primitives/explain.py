@@ -1,0 +1,82 @@
+"""`coterie explain`: why a session waits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coterie.api.schema.durations import roughly
+from coterie.cli.support.rendering import cell, cell_of, heading_of, styled, table
+from coterie.cli.support.verbs import SESSIONS, CliParameter, Verb, command_alone, option
+
+_COLUMNS = ("session", "token", "position", "since_ms_ago", "session_expires_in_ms")
+
+
+def render(response: dict[str, Any]) -> str:
+    """Return each request with the advice, its holders and earlier waiters; then the deadlock."""
+    parts = (
+        [] if response["wants"] else [f"session {response['session']} does not wait for anything"]
+    )
+    for want in response["wants"]:
+        lines = [styled(f"{want['want']}: {_state(want)}", bold=True), f"  {want['advice']}"]
+        for group in ("holders", "ahead"):
+            if want[group]:
+                has_notes = any("note" in each for each in want[group])
+                columns = (*_COLUMNS, "note") if has_notes else _COLUMNS
+                head = ["", *map(heading_of, columns)]
+                rows = [
+                    [group, *(cell_of(name, each.get(name)) for name in columns)]
+                    for each in want[group]
+                ]
+                lines.append(table(head, rows))
+        if not want["shown_all"]:
+            lines.append("  … and more")
+        parts.append("\n".join(lines))
+    if response["deadlock"] is not None:
+        parts.append(
+            styled("deadlock", fg="red", bold=True) + f": {cell(response['deadlock'], 500)}"
+        )
+    if not response["complete"]:
+        parts.append(
+            f"Only {response['looked_at']} sessions were checked; the result may be incomplete."
+        )
+    return "\n\n".join(parts)
+
+
+def _state(want: dict[str, Any]) -> str:
+    if want["holds"]:
+        return "held by this session"
+    if want["waits"]:
+        return f"waits at position {want['position']} for {roughly(want['waited_ms'])}"
+    return f"would be at position {want['position']}"
+
+
+VERB = Verb(
+    name="explain",
+    summary="Explain why a session waits: the holders, the waiters ahead, and deadlocks.",
+    call="GET /v1/explain",
+    parameters=(
+        CliParameter(
+            name="session",
+            place="query",
+            is_required=True,
+            environ="COTERIE_SESSION",
+            completion=SESSIONS,
+        ),
+        option(
+            "want",
+            "Also explain a request for this object, such as /locks/orders.",
+            place="query",
+            metavar="PATH",
+        ),
+    ),
+    render=render,
+    view=lambda response: response["wants"],
+    id_field="want",
+    details='-o json prints all details. To make a holder stop, use "coterie locks revoke" or '
+    '"coterie sessions revoke".',
+    examples=(
+        "coterie explain $COTERIE_SESSION",
+        "coterie explain $COTERIE_SESSION --want /locks/orders",
+    ),
+)
+command = command_alone(VERB)

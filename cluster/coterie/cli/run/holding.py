@@ -1,0 +1,189 @@
+"""Hold a lock, units or a ticket while a command runs; stop it before another client can get them.
+
+The client library renews the session, and the guard process (`guard.py`) ends the command. This
+module passes deadlines, signals and exit codes between them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from coterie.cli.support.exits import hint_for
+from coterie.client.aio import Client
+from coterie.client.holdings import HeldBySession
+from coterie.client.leases.lease import LeaseState
+from coterie.client.leases.renewer import OnState
+from coterie.client.refusals import Occupied
+from coterie.client.rpc.retry import Request, path_of
+from coterie.client.session import Session
+from coterie.errors import CoterieError, LockLost, Refused
+from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
+
+EXIT_UNREACHABLE = 69
+EXIT_NOT_ACQUIRED = 75
+EXIT_LOST = 76
+EXIT_NOT_EXECUTABLE = 126
+EXIT_NOT_FOUND = 127
+
+FORWARDED = (
+    signal.SIGINT,
+    signal.SIGTERM,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+)
+# Time limit for looking up the name of the holder's session, for an error message.
+NAME_TIMEOUT_MS = 1_000
+
+
+@dataclass(slots=True, kw_only=True)
+class HoldingRun:
+    """One run of a command under a lock, units or a ticket.
+
+    Attributes:
+        create: returns the lock, units or claim of a session, which is then acquired.
+        environ: environment of the command.
+        variables: returns more environment variables.
+        is_quiet: print nothing if another client holds it.
+        log: prints a message.
+    """
+
+    client: Client
+    guarded: Guarded
+    create: Callable[[Session, OnState], HeldBySession]
+    command: Sequence[str]
+    environ: Mapping[str, str]
+    variables: Callable[[HeldBySession], Mapping[str, str]]
+    wait_ms: int
+    ttl_ms: int
+    session_name: str
+    is_quiet: bool
+    log: Callable[[str], None]
+    # The task that acquires; None while the command runs.
+    _acquiring: asyncio.Task[int] | None = None
+    _received_signal: int = 0
+
+    async def run(self) -> int:
+        """Acquire, run the command, release; return the exit code."""
+        # Without the arguments: they may be secrets, and every client can list sessions.
+        meta = {
+            "command": self.command[0][:200],
+            "host": os.uname().nodename,
+            "pid": os.getpid(),
+        }
+        session = self.client.session(ttl=f"{self.ttl_ms}ms", name=self.session_name, meta=meta)
+        self._acquiring = asyncio.current_task()
+        with self._handling_signals():
+            try:
+                return await self._hold(session)
+            except asyncio.CancelledError:
+                if not self._received_signal:
+                    raise
+                return 128 + self._received_signal
+            finally:
+                self._acquiring = None
+                await session.close()
+
+    async def _hold(self, session: Session) -> int:
+        try:
+            await session.open()
+        except Refused as error:
+            self.log(f"cannot open a session: {error.detail}")
+            return EXIT_NOT_ACQUIRED
+        except CoterieError as error:
+            hint = f"; {text}" if (text := hint_for(error)) else ""
+            self.log(f"cannot reach the cluster: {error.detail}{hint}")
+            return EXIT_UNREACHABLE
+        holding = self.create(session, self._on_state)
+        try:
+            await holding.acquire(f"{self.wait_ms}ms")
+            self._acquiring = None
+            code = await self._run_command(holding)
+            await holding.release()
+        except LockLost as loss:
+            self.log(loss.detail)
+            return EXIT_LOST
+        except Refused as error:
+            if not (self.is_quiet and isinstance(error, Occupied)):
+                self.log(await self._with_session_name(error))
+            return EXIT_NOT_ACQUIRED
+        except CoterieError as error:
+            self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
+            return EXIT_UNREACHABLE
+        return code
+
+    def _on_state(self, state: LeaseState) -> None:
+        if state == "grace":
+            self.log("cannot renew the session; stopping the command")
+        elif state == "held":
+            self.log("the session was renewed again")
+        self.guarded.update_deadlines()
+
+    async def _run_command(self, holding: HeldBySession) -> int:
+        command = self.command
+        environ = {
+            **self.environ,
+            **self.variables(holding),
+            "COTERIE_SESSION": holding.session.id,
+            "COTERIE_TOKEN": str(holding.token),
+        }
+
+        def deadlines() -> Deadlines:
+            lease = holding.lease
+            term_at_ms = 0 if holding.state == "lost" else lease.grace_at_ms
+            # After a revocation, the command has the rest of the lease to end.
+            return term_at_ms, lease.lost_at_ms if holding.is_exclusive else 0
+
+        try:
+            return exit_code_of(
+                await self.guarded.run(command, environ, deadlines=deadlines, log=self.log)
+            )
+        except Stopped:
+            return EXIT_LOST
+        except FileNotFoundError:
+            self.log(f"{command[0]}: command not found")
+            return EXIT_NOT_FOUND
+        except OSError as error:
+            self.log(f"{command[0]}: cannot run the command: {error.strerror}")
+            return EXIT_NOT_EXECUTABLE
+
+    async def _with_session_name(self, error: Refused) -> str:
+        """Return the error message, with the name of the holder's session after its id."""
+        holder = error.reason.get("holder")
+        if not isinstance(holder, str):
+            return error.detail
+        request = Request("GET", f"{path_of('sessions', holder)}?consistency=stale")
+        try:
+            name = (await self.client.call(request, timeout_ms=NAME_TIMEOUT_MS)).body.get("name")
+        except CoterieError:
+            return error.detail
+        if not isinstance(name, str) or not name.isprintable():
+            return error.detail
+        return error.detail.replace(holder, f"{holder} ({name})", 1)
+
+    @contextmanager
+    def _handling_signals(self) -> Iterator[None]:
+        """Forward signals to the command while it runs; before that, stop acquiring."""
+        loop = asyncio.get_running_loop()
+        # Ignored signals stay ignored, as `nohup` expects.
+        handled = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
+        for number in handled:
+            loop.add_signal_handler(number, self._on_signal, number)
+        try:
+            yield
+        finally:
+            for number in handled:
+                loop.remove_signal_handler(number)
+
+    def _on_signal(self, number: int) -> None:
+        if self._acquiring is None:
+            self.guarded.signal(number)
+        elif not self._received_signal:
+            self._received_signal = number
+            self._acquiring.cancel()

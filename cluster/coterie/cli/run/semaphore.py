@@ -1,0 +1,50 @@
+"""`coterie semaphore`: run a command while holding units of a semaphore."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from coterie.cli.primitives.semaphores import SEMAPHORES
+from coterie.cli.run.lock import hold, holding_options, note_option
+from coterie.cli.support.completion import completer
+from coterie.cli.support.options import WrapperCommand, setting
+
+EPILOG = """
+\b
+Examples:
+  coterie semaphores set downloads --limit 3    # once: 3 units in all
+  coterie semaphore downloads -- ./download.sh
+  coterie semaphore downloads -n 2 --wait 10m -- ./download.sh --fast
+
+The command gets COTERIE_SEMAPHORE, COTERIE_UNITS, COTERIE_SESSION and COTERIE_TOKEN.
+
+Deadlines, background processes and exit codes are those of a lock: coterie lock --help
+
+To set limits, and to acquire and release by hand: coterie semaphores --help
+"""
+
+
+@click.command(
+    "semaphore",
+    cls=WrapperCommand,
+    short_help="Run a command while holding units of a semaphore.",
+    epilog=EPILOG,
+)
+@click.argument("name", shell_complete=completer(SEMAPHORES))
+@setting("-n --units", click.IntRange(1), 1, "Number of units.")
+@note_option
+@holding_options
+def command(name: str, units: int, note: str | None, **options: Any) -> None:
+    """Run COMMAND while holding units of the semaphore NAME; stop it before another client can
+    acquire them.
+    """
+    hold(
+        f"semaphore {name}",
+        lambda session, on_state: session.semaphore(
+            name, units=units, note=note, on_state=on_state
+        ),
+        lambda _: {"COTERIE_SEMAPHORE": name, "COTERIE_UNITS": str(units)},
+        **options,
+    )

@@ -1,0 +1,247 @@
+"""`coterie jobs work`, and the parts shared with `coterie tasks work`: run a command for each job.
+
+The client's worker and runner decide when a command starts, is retried, or has to stop.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
+
+import click
+
+from coterie.cli.primitives.jobs import TUBES
+from coterie.cli.support import exits
+from coterie.cli.support.completion import completer
+from coterie.cli.support.options import (
+    Duration,
+    WrapperCommand,
+    async_client,
+    child_environ,
+    cluster_options,
+    command_argument,
+    connect_timeout_option,
+    exit_with,
+    setting,
+    stacked,
+)
+from coterie.client.rpc.retry import Request
+
+if TYPE_CHECKING:
+    from coterie.client.aio import Client
+    from coterie.client.jobs import Job, Worker
+    from coterie.client.leases.held import Held
+    from coterie.client.tasks import Runner
+
+
+STOPPING_HELP = """
+On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
+on a second signal, they are killed, and other workers get their work.
+"""
+
+EPILOG = f"""
+\b
+Examples:
+  coterie jobs work mail -- ./send-mail
+  coterie jobs work thumbnails --concurrency 4 --on-error bury -- convert - -resize 200 out.png
+  coterie jobs work mail --count 1 -- sh -c 'echo "$COTERIE_JOB of $COTERIE_TUBE"; cat'
+
+The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
+COTERIE_TUBE, COTERIE_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
+command and its process group are killed before another worker can get the job, even if coterie itself
+was killed. Delivery is at least once: send the fencing token with each write.
+{STOPPING_HELP}
+Exit codes: see coterie --help
+"""
+
+
+class CommandFailed(Exception):
+    """The exit code of a command was not 0."""
+
+
+# The options that `jobs work` and `tasks work` share.
+working_options = stacked(
+    command_argument,
+    setting(
+        "--concurrency",
+        click.IntRange(1, 1_000),
+        1,
+        "Number of commands that run at the same time.",
+    ),
+    setting(
+        "--retry retry_ms",
+        Duration(0, 3_600_000),
+        "1s",
+        "Delay after a failure; doubled after each further failure.",
+    ),
+    setting(
+        "--max-failures",
+        click.IntRange(0),
+        25,
+        "Bury a job, or give up a task, after this number of failures; 0: never.",
+    ),
+    click.option(
+        "--max-run-time",
+        "run_ms",
+        type=Duration(1),
+        help="Kill a command that takes longer; this counts as a failure.  [no limit]",
+    ),
+    setting(
+        "--grace grace_ms",
+        Duration(),
+        "25s",
+        "How long commands may continue after SIGTERM or Ctrl-C.",
+    ),
+    click.option("--count", type=click.IntRange(1), help="Exit after this number of commands."),
+    connect_timeout_option,
+    cluster_options,
+)
+
+
+@click.command(
+    "work", cls=WrapperCommand, short_help="Run a command for each job of a tube.", epilog=EPILOG
+)
+@click.argument("tube", shell_complete=completer(TUBES))
+@working_options
+@setting(
+    "--on-error",
+    click.Choice(["release", "bury"]),
+    "release",
+    "What to do with a job if its command fails.",
+)
+def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> None:
+    """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
+
+    def make_worker(client: Client, commands: CommandRunner, **limits: Any) -> Worker:
+        async def handle(job: Job) -> None:
+            environ = {
+                "COTERIE_JOB": str(job.id),
+                "COTERIE_TUBE": job.tube,
+                "COTERIE_TOKEN": str(job.token),
+                "COTERIE_ATTEMPT": str(job.attempt),
+            }
+            await commands.run(job, environ, job.body)
+
+        return client.worker(tube, handle=handle, on_error=on_error, **limits)
+
+    work("coterie jobs work", make_worker, **common)
+
+
+def work(
+    name: str,
+    make_worker: Callable[..., Worker | Runner],
+    *,
+    command: tuple[str, ...],
+    concurrency: int,
+    retry_ms: int,
+    max_failures: int,
+    run_ms: int | None,
+    grace_ms: int,
+    count: int | None,
+    timeout_ms: int,
+    endpoints: tuple[str, ...],
+) -> NoReturn:
+    """Run commands until a signal or a limit, and exit.
+
+    Args:
+        name: the command line without arguments, for error messages.
+        make_worker: called with a client, a `CommandRunner` and the worker's limits.
+    """
+    import asyncio
+
+    from coterie.client.workers.signals import on_signals
+
+    if shutil.which(command[0]) is None:
+        exit_with(exits.USAGE, f"{name}: {command[0]}: command not found")
+    handler = logging.StreamHandler()
+    handler.setFormatter(_OneLineFormatter())
+    logging.getLogger("coterie").addHandler(handler)
+    signals: list[None] = []
+
+    async def run() -> None:
+        async with async_client(endpoints, timeout_ms) as client:
+            await client.call(Request("GET", "/v1/cluster"))
+            commands = CommandRunner(command, child_environ(os.environ, endpoints), count)
+            worker = make_worker(
+                client,
+                commands,
+                concurrency=min(concurrency, count or concurrency),
+                retry=retry_ms / 1_000,
+                max_failures=max_failures or None,
+                max_run_time=None if run_ms is None else run_ms / 1_000,
+            )
+            commands.on_last = worker.stop
+            with on_signals(lambda: signals.append(None)):
+                await worker.run(grace=grace_ms / 1_000)
+
+    with exits.on_error(name):
+        asyncio.run(run())
+    exit_with(exits.INTERRUPTED if len(signals) > 1 else exits.DONE)
+
+
+class _OneLineFormatter(logging.Formatter):
+    """Formats a log record of the client without its traceback."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        error = record.exc_info[1] if record.exc_info else None
+        return record.getMessage() + (f": {error}" if error else "")
+
+
+class CommandRunner:
+    """Runs a command for each job or task.
+
+    Args:
+        words: the command and its arguments.
+        count: maximum number of runs; None: unlimited.
+
+    Attributes:
+        on_last: called when the last of these runs starts.
+    """
+
+    def __init__(self, words: Sequence[str], environ: dict[str, str], count: int | None):
+        self._words = words
+        self._environ = environ
+        self._left = count
+        self.on_last: Callable[[], object] = lambda: None
+
+    async def run(self, held: Held, environ: Mapping[str, str], data: object) -> None:
+        """Run the command, and return when it and all processes it started have ended.
+
+        Args:
+            held: the job or task.
+            environ: additional variables.
+            data: standard input of the command.
+
+        Raises:
+            CommandFailed: the exit code was not 0.
+        """
+        from coterie.launcher import processes
+
+        if self._left is not None:
+            self._left -= 1
+            if self._left == 0:
+                self.on_last()
+        with tempfile.TemporaryFile() as stdin:
+            stdin.write(_input_of(data))
+            stdin.seek(0)
+            with processes.Guarded(stdin) as guarded:
+                returncode = await guarded.run(
+                    self._words,
+                    self._environ | dict(environ),
+                    deadlines=lambda: (held.lease.lost_at_ms,) * 2,
+                    log=logging.getLogger("coterie").warning,
+                )
+        if returncode != 0:
+            raise CommandFailed(f"the command {processes.ending_of(returncode)}")
+
+
+def _input_of(data: object) -> bytes:
+    """Return text and bytes unchanged, and other values as JSON."""
+    if isinstance(data, bytes):
+        return data
+    return (data if isinstance(data, str) else json.dumps(data, ensure_ascii=False)).encode()

@@ -1,0 +1,97 @@
+"""`coterie tasks work`: run a command for each task of a pool, or request tasks once."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from coterie.cli.primitives.tasks import GROUP, POOLS
+from coterie.cli.run.work_jobs import STOPPING_HELP, CommandRunner, work, working_options
+from coterie.cli.support.completion import completer
+from coterie.cli.support.options import Duration, WrapperCommand, setting
+from coterie.cli.support.verbs import command_alone
+
+if TYPE_CHECKING:
+    from coterie.client.aio import Client
+    from coterie.client.tasks import Runner, Task
+
+_VERB = next(verb for verb in GROUP.verbs if verb.name == "work")
+
+EPILOG = f"""
+\b
+Examples:
+  coterie tasks work reports -- ./make-report
+  coterie tasks work fleet-cron --concurrency 4 -- sh   # the data of a task is a script
+  coterie tasks work reports --only weekly --count 1 -- sh -c 'echo "$COTERIE_TASK"'
+
+The command gets the task's data as standard input, and the environment variables COTERIE_TASK,
+COTERIE_POOL, COTERIE_TOKEN, COTERIE_ATTEMPT and, for scheduled tasks, COTERIE_SLOT_MS. The command and
+its process group are killed before another worker can get the task, even if coterie itself was killed.
+They are also killed by "coterie tasks revoke".
+If the exit code is not 0, the task has failed, and is offered again later to any worker.
+{STOPPING_HELP}
+\b
+Without a command, it gets the session's share once, and renews the session:
+  {_VERB.examples[0]}
+  coterie tasks work POOL --session ID [--limit N] [--wait TIME] [-o FORM]
+
+Exit codes: see coterie --help
+"""
+
+
+class WorkCommand(WrapperCommand):
+    """Without a command after `--`, this is the verb `work` of the primitive."""
+
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **more: Any,
+    ) -> click.Context:
+        """Parse the arguments for one of the two."""
+        if "--" in args or not {"-h", "--help"}.isdisjoint(args):
+            return super().make_context(info_name, args, parent, **more)
+        return command_alone(_VERB).make_context(info_name, args, parent, **more)
+
+
+@click.command(
+    "work", cls=WorkCommand, short_help="Run a command for each task of a pool.", epilog=EPILOG
+)
+@click.argument("pool", shell_complete=completer(POOLS))
+@working_options
+@click.option(
+    "--only", multiple=True, metavar="TASK", help="Run only this task; can be repeated.  [all]"
+)
+@setting(
+    "--ttl ttl_ms",
+    Duration(1_000, 30 * 86_400_000),
+    "30s",
+    "Other workers get the tasks if this worker is unreachable for this time.",
+)
+def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> None:
+    """Run COMMAND for this worker's share of the tasks of POOL, until SIGTERM or Ctrl-C."""
+
+    def make_runner(client: Client, commands: CommandRunner, **limits: Any) -> Runner:
+        async def handle(task: Task) -> None:
+            environ = {
+                "COTERIE_TASK": task.id,
+                "COTERIE_POOL": task.pool,
+                "COTERIE_TOKEN": str(task.token),
+                "COTERIE_ATTEMPT": str(task.attempt),
+            }
+            if task.slot_ms is not None:
+                environ["COTERIE_SLOT_MS"] = str(task.slot_ms)
+            await commands.run(task, environ, task.data)
+
+        name = f"coterie tasks work {pool} ({os.uname().nodename}, process {os.getpid()})"
+        runner = client.runner(pool, ttl=ttl_ms / 1_000, name=name, **limits)
+        for task in only:
+            runner.task(task)(handle)
+        if not only:
+            runner.task(handle)
+        return runner
+
+    work("coterie tasks work", make_runner, **common)

@@ -1,0 +1,171 @@
+"""Render responses as text: tables for terminals, tab-separated lines for pipes, JSON and YAML."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from coterie.api.schema.durations import roughly
+from coterie.cli.support import yaml
+
+FORMATS = ("table", "json", "yaml", "name")
+TIMESTAMP_FIELDS = frozenset(
+    [
+        "at_ms",
+        "buffered_slot_ms",
+        "ended_at_ms",
+        "expires_ms",
+        "granted_at_ms",
+        "next_due_ms",
+        "next_slot_ms",
+        "slot_ms",
+        "start_ms",
+    ]
+)
+"""Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
+PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
+CELL_WIDTH_MAX = 60
+
+
+def format_of(output: str | None) -> str:
+    """Return the format given by `-o`; by default `table` in a terminal, `lines` in a pipe."""
+    if output is not None:
+        return output
+    return "table" if sys.stdout.isatty() else "lines"
+
+
+def dump(value: object, output: str) -> str:
+    """Return a value as JSON or YAML."""
+    if output == "yaml":
+        return yaml.emit(value)
+    return json.dumps(value, indent=2, ensure_ascii=False)
+
+
+def echo(output: str | None, value: object, *, name: object, text: str) -> None:
+    """Print a result: `value` as JSON or YAML, `name` for `-o name`, and otherwise `text`."""
+    if output in {"json", "yaml"}:
+        text = dump(value, output)
+    click.echo(name if output == "name" else text)
+
+
+def styled(text: str, **style: Any) -> str:
+    """Style a text for a terminal, unless NO_COLOR is set (https://no-color.org)."""
+    return click.style(text, **style) if sys.stdout.isatty() and not os.getenv("NO_COLOR") else text
+
+
+def table(head: Iterable[str], rows: Iterable[Sequence[object]]) -> str:
+    """Return aligned columns below a bold heading; None is shown as a dash."""
+    lines = [tuple(head)]
+    lines.extend(tuple("-" if cell is None else str(cell) for cell in row) for row in rows)
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    first, *rest = (
+        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+        for line in lines
+    )
+    return "\n".join((styled(first, bold=True), *rest))
+
+
+def rows(items: Iterable[Mapping[str, Any]], columns: Sequence[str], output: str) -> str:
+    """Return one line for each item.
+
+    Args:
+        columns: see `field_of`.
+        output: `table` or `lines`; lines are neither shortened nor converted.
+    """
+    if output == "lines":
+        cells = [[cell(field_of(item, name), sys.maxsize) for name in columns] for item in items]
+        return "\n".join("\t".join(line) for line in cells)
+    cells = [[cell_of(name, field_of(item, name)) for name in columns] for item in items]
+    return table(map(heading_of, columns), cells)
+
+
+def detail(item: Mapping[str, Any], output: str) -> str:
+    """Return all fields of one item; lists of objects are tables below the other fields."""
+    lists = {key: value for key, value in item.items() if _is_list_of_objects(value)}
+    fields = list(_flat({key: value for key, value in item.items() if key not in lists}))
+    if output == "lines":
+        lines = [f"{key}\t{cell(value, sys.maxsize)}" for key, value in fields]
+        for key, objects in lists.items():
+            for each in objects:
+                members = (f"{name}={cell(value, sys.maxsize)}" for name, value in _flat(each))
+                lines.append("\t".join((key, *members)))
+        return "\n".join(lines)
+    width = max((len(_without_unit(key)) for key, _ in fields), default=0)
+    parts = [
+        "\n".join(
+            f"{styled(f'{_without_unit(key)}:'.ljust(width + 1), bold=True)}  {cell_of(key, value, 200)}"
+            for key, value in fields
+        )
+    ]
+    for key, objects in lists.items():
+        columns = list(dict.fromkeys(name for each in objects for name, _ in _flat(each)))
+        parts.append(f"{styled(f'{key}:', bold=True)}\n{rows(objects, columns, output)}")
+    return "\n\n".join(part for part in parts if part)
+
+
+def field_of(item: Mapping[str, Any], column: str) -> object:
+    """Return a field by its dotted name, or None; for `name#`, return the length of a list."""
+    value: Any = item
+    for part in column.removesuffix("#").split("."):
+        value = value.get(part) if isinstance(value, Mapping) else None
+    return len(value or ()) if column.endswith("#") else value
+
+
+def heading_of(column: str) -> str:
+    """Return the heading of a column: `held_for_ms` → `HELD FOR`."""
+    words = _without_unit(column.removesuffix("#")).replace(".", " ").replace("_", " ")
+    return words.upper()
+
+
+def cell_of(column: str, value: object, width: int = CELL_WIDTH_MAX) -> str:
+    """Return a field as text for people: `29m` instead of milliseconds."""
+    if isinstance(value, int) and _without_unit(column) != column:
+        if column.rpartition(".")[2] in TIMESTAMP_FIELDS:
+            return f"{datetime.fromtimestamp(value // 1_000, UTC):%Y-%m-%d %H:%M:%SZ}"
+        return roughly(value)
+    return cell(value, width)
+
+
+def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
+    """Return a value as one line without control characters."""
+    if value is None or value in ([], {}):
+        return "-"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, Mapping) and value.keys() == {"base64"}:
+        text = f"base64:{value['base64']}"
+    elif isinstance(value, list) and all(isinstance(each, str | int) for each in value):
+        text = ",".join(map(str, value))
+    elif isinstance(value, str):
+        text = value
+    else:
+        text = json.dumps(value, ensure_ascii=False)
+    if not text.isprintable():
+        text = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+    return text if len(text) <= width else f"{text[: width - 1]}…"
+
+
+def _without_unit(name: str) -> str:
+    """Return a field's name without its unit, unless the field is part of a user's payload."""
+    if name.partition(".")[0] in PAYLOAD_FIELDS:
+        return name
+    return name.removesuffix("_ago").removesuffix("_ms")
+
+
+def _flat(item: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str, object]]:
+    """Yield the fields of nested objects with dotted names."""
+    for key, value in item.items():
+        if isinstance(value, Mapping) and value and value.keys() != {"base64"}:
+            yield from _flat(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}", value
+
+
+def _is_list_of_objects(value: object) -> bool:
+    return isinstance(value, list) and bool(value) and isinstance(value[0], Mapping)

@@ -1,0 +1,496 @@
+"""Subcommands that send requests to the cluster, such as `coterie locks acquire`.
+
+A `Verb` declares the operation, its parameters and the output. The code here runs all of them.
+"""
+
+from __future__ import annotations
+
+import base64
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias
+from urllib.parse import quote, urlencode
+
+import click
+from msgspec.structs import replace
+
+from coterie.api.schema.durations import roughly
+from coterie.cli.admin.status import check_one_cluster
+from coterie.cli.support import exits, rendering
+from coterie.cli.support.completion import NameSource, completer
+from coterie.cli.support.options import (
+    Duration,
+    blocking_client,
+    cluster_options,
+    echo_err,
+    exit_with,
+    format_option,
+    timeout_option,
+)
+from coterie.client.rpc.retry import Request, new_key
+from coterie.errors import CoterieError
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
+
+FieldValues: TypeAlias = dict[str, Any]
+Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload"] | tuple[str, ...]
+
+SILENCE_S = 2.0
+"""Time without a response after which a message is shown on terminals."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CliParameter:
+    """An argument or option of a subcommand.
+
+    Attributes:
+        name: of the field in the request.
+        flag: such as `--session`; empty for an argument.
+        place: part of the request; `bearer` is the header Authorization.
+        kind: type of the value. A `payload` is text, or bytes as base64; a `time` is in milliseconds.
+        completion: source of names for shell completion.
+    """
+
+    name: str
+    flag: str = ""
+    help: str = ""
+    place: Literal["path", "query", "body", "bearer"] = "body"
+    kind: Kind = "text"
+    default: Any = None
+    is_required: bool = False
+    is_many: bool = False
+    environ: str | None = None
+    completion: NameSource | None = None
+    metavar: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verb:
+    """A subcommand that sends requests to one operation of the API.
+
+    Attributes:
+        call: method and path of the operation.
+        columns: of the table of items; without columns, all fields of each item are shown.
+        items: field of the response that contains the items; None: the response is the only item.
+        id_field: field of each item that `-o name` prints.
+        done_text: output if the response is empty.
+        render: returns the output for people, instead of a table.
+        view: returns the items of a response, instead of `items`.
+        success: returns whether the exit code is 0 instead of 1; or a field that must be true.
+        one_request_per: parameter with several values; a request is sent for each value.
+        prepare: completes the values of the parameters, for example from standard input.
+        make_body: returns the request body if it differs from the parameters.
+        run: sends the requests, and returns the response to show.
+        is_query: the operation changes nothing, although its method is not GET.
+        is_repeatable: the operation can be repeated without an Idempotency-Key.
+        has_pages: request all pages of the response.
+        examples: shell commands that succeed in this order.
+        details: more help text.
+    """
+
+    name: str
+    call: str
+    summary: str = ""
+    parameters: tuple[CliParameter, ...] = ()
+    columns: tuple[str, ...] = ()
+    items: str | None = None
+    id_field: str = ""
+    done_text: str = ""
+    render: Callable[[FieldValues], str] | None = None
+    view: Callable[[FieldValues], list[FieldValues]] | None = None
+    success: str | Callable[[FieldValues], bool] | None = None
+    one_request_per: str | None = None
+    prepare: Callable[[FieldValues], FieldValues] | None = None
+    make_body: Callable[[FieldValues], FieldValues] | None = None
+    run: Callable[[BlockingClient, Request], FieldValues] | None = None
+    is_query: bool = False
+    is_repeatable: bool = False
+    has_pages: bool = False
+    examples: tuple[str, ...] = ()
+    details: str = ""
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the operation changes nothing."""
+        return self.method == "GET" or self.is_query
+
+    def is_success(self, response: FieldValues) -> bool:
+        """Return whether a response means exit code 0."""
+        if self.success is None:
+            return True
+        return (
+            self.success(response) if callable(self.success) else bool(response.get(self.success))
+        )
+
+    @property
+    def method(self) -> str:
+        """HTTP method."""
+        return self.call.partition(" ")[0]
+
+    @property
+    def path(self) -> str:
+        """Path, with names in braces."""
+        return self.call.partition(" ")[2]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrimitiveCommand:
+    """The subcommands of a primitive.
+
+    Attributes:
+        setup: shell commands to run before the examples.
+    """
+
+    name: str
+    summary: str
+    verbs: tuple[Verb, ...]
+    details: str = ""
+    setup: tuple[str, ...] = ()
+
+    @property
+    def examples(self) -> tuple[str, ...]:
+        """All examples, in an order in which they succeed."""
+        return (*self.setup, *(line for verb in self.verbs for line in verb.examples))
+
+
+def part(name: str, completion: NameSource | None = None, *, is_many: bool = False) -> CliParameter:
+    """Return an argument that is part of the path."""
+    return CliParameter(
+        name=name, place="path", is_required=True, completion=completion, is_many=is_many
+    )
+
+
+def option(name: str, text: str, **more: Any) -> CliParameter:
+    """Return an option with the name of its field."""
+    return CliParameter(name=name, flag=f"--{name.replace('_', '-')}", help=text, **more)
+
+
+OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)"
+SESSIONS = NameSource("/v1/sessions", "sessions", "session")
+SESSION = option(
+    "session",
+    'Your session, from "coterie sessions open".  [COTERIE_SESSION]',
+    is_required=True,
+    environ="COTERIE_SESSION",
+    completion=SESSIONS,
+)
+SESSION_IF_ANY = option(
+    "session",
+    "Return the jobs when this session ends.  [COTERIE_SESSION]",
+    environ="COTERIE_SESSION",
+)
+LOCK_TOKEN = option(
+    "token",
+    "Token of the grant.  [COTERIE_TOKEN]",
+    kind="number",
+    is_required=True,
+    environ="COTERIE_TOKEN",
+)
+WAIT = option("wait", "How long to wait; default: do not wait.", kind="time")
+PRIORITY = option(
+    "priority", "Priority in the queue; smaller numbers are served first.", kind="number"
+)
+PREFIX = option("prefix", "Only names with this prefix.", place="query")
+SEARCH = option(
+    "search",
+    "Only results with this text in a name, or in the id or meta of a session.",
+    place="query",
+)
+LIMIT = option("limit", "Maximum number of results; default: all.", place="query", kind="number")
+
+_STALE = click.option(
+    "--stale",
+    "is_stale",
+    is_flag=True,
+    help="Read the state of one node, which may be stale; its age is printed to standard error.",
+)
+_KEY = click.option(
+    "--key",
+    "request_key",  # A job has a key as well.
+    metavar="TEXT",
+    help="Idempotency-Key: a repeat with the same key takes effect once.",
+)
+
+
+def command_of(group: PrimitiveCommand) -> click.Group:
+    """Return the command of a primitive."""
+    command = click.Group(
+        group.name,
+        help=group.summary + (f"\n\n{group.details}" if group.details else ""),
+        short_help=group.summary,
+        epilog=_epilog((*group.setup, *(verb.examples[0] for verb in group.verbs[:4]))),
+    )
+    for verb in group.verbs:
+        command.add_command(command_alone(verb))
+    return command
+
+
+def command_alone(verb: Verb) -> click.Command:
+    """Return the command of a verb."""
+    command = click.Command(
+        verb.name,
+        callback=partial(_execute, verb),
+        params=[_parameter(parameter) for parameter in verb.parameters],
+        help=verb.summary + (f"\n\n{verb.details}" if verb.details else ""),
+        short_help=verb.summary,
+        epilog=_epilog(verb.examples),
+    )
+    if verb.is_read:
+        _STALE(command)
+    elif not verb.is_repeatable:
+        _KEY(command)
+    return format_option(cluster_options(timeout_option()(command)))
+
+
+def _epilog(examples: Iterable[str]) -> str:
+    lines = "\n".join(f"  {line}" for line in examples)
+    return f"\b\nExamples:\n{lines}\n\nExit codes: see coterie --help"
+
+
+def _parameter(parameter: CliParameter) -> click.Parameter:
+    settings: dict[str, Any] = {"type": _type_of(parameter.kind), "envvar": parameter.environ}
+    if parameter.completion is not None:
+        settings["shell_complete"] = completer(parameter.completion)
+    if not parameter.flag:
+        return click.Argument(
+            [parameter.name],
+            required=parameter.is_required,
+            nargs=-1 if parameter.is_many else 1,
+            metavar=parameter.metavar,
+            **settings,
+        )
+    if parameter.kind == "switch":
+        return click.Option([parameter.flag, parameter.name], is_flag=True, help=parameter.help)
+    if parameter.default is not None:
+        # An explicit default of None would hide that a required option is missing.
+        settings["default"] = parameter.default
+    return click.Option(
+        [parameter.flag, parameter.name],
+        required=parameter.is_required,
+        show_default=parameter.default is not None,
+        multiple=parameter.is_many,
+        metavar=parameter.metavar,
+        help=parameter.help,
+        **settings,
+    )
+
+
+def _type_of(kind: Kind) -> Any:
+    if isinstance(kind, tuple):
+        return click.Choice(kind)
+    if kind == "number":
+        return click.INT
+    return Duration() if kind == "time" else click.STRING
+
+
+def _execute(
+    verb: Verb,
+    *,
+    endpoints: tuple[str, ...],
+    output: str | None,
+    timeout_ms: int,
+    request_key: str | None = None,
+    is_stale: bool = False,
+    **values: Any,
+) -> NoReturn:
+    """Send the requests, print the responses, and exit."""
+    command = click.get_current_context().command_path
+    form = rendering.format_of(output)
+    if verb.prepare is not None:
+        values = verb.prepare(values)
+    requests = list(_requests(verb, values, request_key, is_stale))
+    responses: list[FieldValues] = []
+    client = blocking_client(endpoints, timeout_ms)
+    reminder_text = f"{command}: no response yet; trying for {roughly(timeout_ms)}"
+    reminder = threading.Timer(SILENCE_S, echo_err, [reminder_text])
+    reminder.daemon = True
+    if sys.stderr.isatty() and not any(request.wait_ms for request in requests):
+        reminder.start()
+    try:
+        if verb.is_read:
+            check_one_cluster(endpoints)
+        for request in requests:
+            responses.append(send(client, request, verb, values))
+    except CoterieError as error:
+        show(verb, responses, form)
+        text = exits.describe(error, form, command=command, key=requests[len(responses)].key)
+        exit_with(exits.code_of(error, is_read=verb.is_read), text)
+    finally:
+        reminder.cancel()
+    show(verb, responses, form)
+    exit_with(exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED)
+
+
+def _requests(
+    verb: Verb, values: FieldValues, key: str | None, is_stale: bool
+) -> Iterator[Request]:
+    """Yield the requests for these values of the parameters; without a key, each gets a random one."""
+    if verb.one_request_per is None:
+        yield _request(verb, values, key, is_stale)
+        return
+    each = values[verb.one_request_per]
+    for index, value in enumerate(each):
+        # Each request needs its own key. Otherwise, the second one would be a repeat of the first.
+        own_key = key if key is None or len(each) == 1 else f"{key}:{index}"
+        yield _request(verb, values | {verb.one_request_per: value}, own_key, is_stale)
+
+
+def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -> Request:
+    places: dict[str, FieldValues] = {"path": {}, "query": {}, "body": {}, "bearer": {}}
+    for parameter in verb.parameters:
+        value = values.get(parameter.name)
+        if value is None or (value is False and parameter.kind == "switch") or value == ():
+            continue
+        places[parameter.place][parameter.name] = _api_value(parameter, value)
+    body: FieldValues | None = places["body"]
+    if verb.make_body is not None:
+        body = verb.make_body(places["body"])
+    query = places["query"]
+    if is_stale:
+        query["consistency"] = "stale"
+    path = verb.path.format_map({k: quote(str(v), safe="") for k, v in places["path"].items()})
+    return Request(
+        verb.method,
+        path + (f"?{urlencode(query, doseq=True)}" if query else ""),
+        body if verb.method in {"POST", "PUT"} else None,
+        key=None if verb.is_read or verb.is_repeatable else key or new_key(),
+        wait_ms=values.get("wait") or 0,
+        is_repeatable=verb.is_read or verb.is_repeatable,
+        bearer=next(iter(places["bearer"].values()), None),
+    )
+
+
+def _api_value(parameter: CliParameter, value: Any) -> Any:
+    """Return a value in the format of the API."""
+    if parameter.kind == "payload":
+        return payload(value)
+    if parameter.kind == "time":
+        return f"{value}ms"
+    if parameter.place == "query" and isinstance(value, bool):
+        return "true"
+    return list(value) if isinstance(value, tuple) else value
+
+
+def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValues) -> FieldValues:
+    """Send a request, and those for further pages; return the complete response.
+
+    Raises:
+        CoterieError: the request failed.
+    """
+    if verb.run is not None:
+        return verb.run(client, request)
+    answer = client.call(request)
+    if answer.stale_ms is not None:
+        echo_err(f"state of {answer.endpoint}, up to {roughly(answer.stale_ms)} old")
+    response = answer.body
+    if not verb.has_pages or verb.items is None:
+        return response
+    if values.get("limit") is not None:
+        # The pages of a search can be empty.
+        while not response[verb.items] and "next" in response:
+            response = client.call(_page(request, response["next"])).body
+        return response
+    following = response.get("next")
+    while following is not None:
+        page = client.call(_page(request, str(following)))
+        response[verb.items] += page.body[verb.items]
+        following = page.body.get("next")
+    response.pop("next", None)
+    return response
+
+
+def _page(request: Request, after: str) -> Request:
+
+    mark = "&" if "?" in request.path else "?"
+    return replace(request, path=f"{request.path}{mark}after={quote(after, safe='')}")
+
+
+def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:
+    """Print the responses."""
+    if not responses:
+        return
+    if form in {"json", "yaml"}:
+        whole = (
+            responses[0]
+            if verb.one_request_per is None or len(responses) == 1
+            else {"answers": responses}
+        )
+        click.echo(rendering.dump(whole, form))
+        return
+    items = [item for response in responses for item in _items_of(verb, response)]
+    if form == "name":
+        names = [rendering.field_of(item, verb.id_field) for item in items if verb.id_field]
+        text = "\n".join(str(name) for name in names if name is not None)
+    elif verb.render is not None:
+        text = "\n\n".join(map(verb.render, responses))
+    elif verb.columns:
+        text = rendering.rows(items, verb.columns, form) if items or form == "table" else ""
+        text += _rest(verb, responses, form)
+    else:
+        text = "\n\n".join(rendering.detail(item, form) for item in items if item)
+    if not any(responses) and verb.done_text and form == "table":
+        text = verb.done_text
+    if text:
+        click.echo(text)
+
+
+def _items_of(verb: Verb, response: FieldValues) -> Sequence[Mapping[str, Any]]:
+    if verb.view is not None:
+        return verb.view(response)
+    if verb.items is None:
+        return [response] if response else []
+    found = response.get(verb.items)
+    if found is None:
+        return []
+    if isinstance(found, Mapping):
+        return [found]
+    return [each if isinstance(each, Mapping) else {verb.id_field: each} for each in found]
+
+
+def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
+    """Return a line that says where the next page starts, if there is one."""
+    following = responses[-1].get("next") if verb.has_pages else None
+    return f"\n… more after {following}" if following is not None and form == "table" else ""
+
+
+def payload(value: str | bytes) -> str | FieldValues:
+    """Return text as it is, and other bytes as the object that the API expects."""
+    # Python decodes invalid UTF-8 in arguments to surrogates.
+    data = value.encode(errors="surrogateescape") if isinstance(value, str) else value
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(data).decode()}
+
+
+def token_pairs(texts: Iterable[str], metavar: str) -> Iterator[tuple[str, int]]:
+    """Parse arguments such as `orders=17`. A name may contain equals signs."""
+    for text in texts:
+        name, _, token = text.rpartition("=")
+        if not name or not token.isdecimal():
+            raise click.BadParameter(f'"{text}" is not {metavar}', param_hint=metavar)
+        yield name, int(token)
+
+
+def read_input(file: str, parameter: str) -> bytes:
+    """Read the file that a parameter names; `-` is standard input."""
+    try:
+        return standard_input(f"{parameter} -") if file == "-" else Path(file).read_bytes()
+    except OSError as error:
+        raise click.BadParameter(f"{file}: {error.strerror}", param_hint=parameter) from None
+
+
+def standard_input(missing: str) -> bytes:
+    """Read standard input.
+
+    Raises:
+        click.UsageError: it is a terminal. The message starts with `missing`.
+    """
+    if sys.stdin.isatty():
+        raise click.UsageError(f"{missing}: use an argument, or standard input")
+    return sys.stdin.buffer.read()

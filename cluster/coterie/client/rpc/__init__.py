@@ -1,0 +1,1 @@
+"""Send one request to the cluster: endpoints, retries and connections."""

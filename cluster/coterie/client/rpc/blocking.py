@@ -1,0 +1,219 @@
+"""Send single requests without an event loop, through `http.client`.
+
+This is for short programs such as the command line: importing aiohttp would take longer than the rest.
+`core.py` decides which node to ask, as for the asyncio client.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import socket
+import ssl
+import threading
+from collections.abc import Iterable, Mapping
+from queue import Empty, SimpleQueue
+from typing import cast
+from urllib.parse import urlsplit
+
+from coterie.api.schema.durations import roughly
+from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.retry import (
+    ANSWER_BYTES_MAX,
+    Broken,
+    Call,
+    Done,
+    Endpoints,
+    Failed,
+    Policy,
+    RawResponse,
+    Request,
+    Response,
+    Send,
+    short_polls,
+)
+from coterie.errors import CoterieError, Refused, Timeout, WrongCluster
+
+# Attempts have their own time limits, but resolving a name can take longer.
+OVERTIME_MS = 500
+
+
+class BlockingClient:
+    """A client of one cluster, for one thread.
+
+    Args:
+        endpoints: base URLs.
+        timeout_ms: time limit of a call, without its own wait.
+        tls: settings for HTTPS; by default, the certificate authorities of the system are trusted.
+        policy: retry policy.
+    """
+
+    def __init__(
+        self,
+        endpoints: Iterable[str],
+        *,
+        timeout_ms: int = 10_000,
+        tls: ssl.SSLContext | None = None,
+        policy: Policy | None = None,
+    ):
+        self._endpoints = Endpoints(endpoints)
+        self._timeout_ms = timeout_ms
+        self._policy = Policy() if policy is None else policy
+        self._tls = tls
+
+    def call(self, request: Request) -> Response:
+        """Send a request, and repeat it after failures if that is safe.
+
+        Raises:
+            CoterieError: see `coterie.errors`.
+        """
+        if not request.wait_ms:
+            return self._call(request, self._timeout_ms)
+        asking = short_polls(request, now_ms)
+        poll = next(asking)
+        while True:
+            try:
+                answer = self._call(poll, self._timeout_ms)
+            except Refused as error:
+                poll = asking.throw(error)
+                continue
+            try:
+                poll = asking.send(answer)
+            except StopIteration as end:
+                return cast("Response", end.value)
+
+    def _call(self, request: Request, timeout_ms: int) -> Response:
+        """Send a request to the known cluster, as `BaseClient.call` does."""
+        cluster = self._endpoints.cluster
+        replacements = cluster.replacements
+        if cluster.needs_comparison and not request.is_read:
+            self._compare_endpoints()
+        try:
+            return self._send(request, timeout_ms, replacements)
+        except CoterieError as error:
+            if error.code != WrongCluster.code or not error.definite:
+                raise
+        self._compare_endpoints()
+        return self._send(request, timeout_ms, replacements)
+
+    def _compare_endpoints(self) -> None:
+        probes = self._endpoints.probes(now_ms())
+        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        for probe in probes:
+            threading.Thread(target=self._attempt, args=(probe, ended), daemon=True).start()
+        results: dict[str, object] = {probe.endpoint: None for probe in probes}
+        with contextlib.suppress(Empty):
+            for probe in probes:
+                sent, result = ended.get(timeout=_left_s(probe.sent_ms + probe.timeout_ms))
+                results[sent.endpoint] = result
+        self._endpoints.compare(results)
+
+    def _send(self, request: Request, timeout_ms: int, replacements: int) -> Response:
+        if (
+            not request.may_overlap
+            and not self._endpoints.has_answered
+            and len(self._endpoints) > 1
+        ):
+            # Skip nodes that do not respond, before a request that is sent to one node only.
+            with contextlib.suppress(CoterieError):
+                self._call(Request("GET", "/livez"), self._policy.connect_ms)
+        self._endpoints.cluster.check(request, replacements)
+        backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
+        deadline_ms = now_ms() + timeout_ms + request.wait_ms
+        call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
+        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        step = call.begin(now_ms())
+        while not isinstance(step, Done | Failed):
+            if isinstance(step, Send):
+                threading.Thread(target=self._attempt, args=(step, ended), daemon=True).start()
+            left_ms = deadline_ms + OVERTIME_MS - now_ms()
+            pause_ms = left_ms if step.pause_ms is None else step.pause_ms
+            try:
+                sent, outcome = ended.get(timeout=max(0, pause_ms) / 1_000)
+            except Empty:
+                if step.pause_ms is None:
+                    raise Timeout("no response in time; check the name service") from None
+                step = call.resumed(now_ms())
+                continue
+            if isinstance(outcome, Broken):
+                step = call.broke(sent, outcome.how, outcome.why, now_ms())
+            else:
+                step = call.answered(sent, *outcome, now_ms())
+        if isinstance(step, Failed):
+            raise step.error
+        return step.answer
+
+    def _attempt(self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | Broken]]) -> None:
+        try:
+            ended.put((step, self._exchange(step)))
+        except Broken as broken:
+            ended.put((step, broken))
+
+    def _exchange(self, step: Send) -> RawResponse:
+        """Send one HTTP request on a new connection, and read the response.
+
+        Raises:
+            Broken: the response is missing or incomplete.
+        """
+        until_ms = now_ms() + step.timeout_ms
+        url = urlsplit(step.endpoint)
+        connection = http.client.HTTPConnection(url.netloc)
+        try:
+            connected = connection.sock = self._connected(step, until_ms)
+            fields = authorization() | step.headers
+            headers = {name: value.encode() for name, value in fields.items()}
+            connection.request(step.method, step.path, step.body, headers)
+            response = connection.getresponse()
+            body = b""
+            while part := response.read1(65_536):
+                body += part
+                if len(body) > ANSWER_BYTES_MAX:
+                    raise Broken("lost", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+                connected.settimeout(_left_s(until_ms))
+            if response.length:
+                raise Broken("lost", "the connection was closed in the middle of the response")
+        except TimeoutError as error:
+            raise Broken("late", f"no response within {roughly(step.timeout_ms)}") from error
+        except (OSError, http.client.HTTPException, ValueError) as error:
+            raise Broken("lost", _reason(error)) from error
+        finally:
+            connection.close()
+        return response.status, cast("Mapping[str, str]", response.headers), body
+
+    def _connected(self, step: Send, until_ms: int) -> socket.socket:
+        url = urlsplit(step.endpoint)
+        host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+        try:
+            made = socket.create_connection((host, port), step.connect_ms / 1_000)
+        except TimeoutError as error:
+            raise Broken("unsent", f"no connection within {step.connect_ms} ms") from error
+        except OSError as error:
+            raise Broken("unsent", _reason(error)) from error
+        # The header and the body are sent separately.
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        made.settimeout(_left_s(until_ms))
+        if url.scheme != "https":
+            return made
+        try:
+            context = self._tls or ssl.create_default_context()
+            return context.wrap_socket(made, server_hostname=host)
+        except OSError as error:
+            made.close()
+            raise Broken("unsent", _reason(error)) from error
+
+
+def _left_s(until_ms: int) -> float:
+    return max(1, until_ms - now_ms()) / 1_000
+
+
+def _reason(error: Exception) -> str:
+    """Return the reason for an error, in the same words as `base_client.py`."""
+    if isinstance(error, http.client.RemoteDisconnected):
+        return "Server disconnected"
+    if isinstance(error, http.client.BadStatusLine):
+        return f"Bad status line: {error}"
+    if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.strerror:
+        return error.strerror.lower()
+    return str(error) or type(error).__name__

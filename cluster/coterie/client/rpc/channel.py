@@ -1,0 +1,311 @@
+"""A channel: one WebSocket to a node, with many requests in progress.
+
+The requests of one loop iteration share messages. `docs/pages/reference/channel.md` describes the
+protocol.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import math
+import os
+import re
+import ssl
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from urllib.parse import urlsplit
+
+import msgspec
+
+from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEXT_LENGTH_MAX
+from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.retry import ANSWER_BYTES_MAX, CLUSTER, Broken, Request
+from coterie.net import websocket
+from coterie.net.keepalive import keep_alive
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.transport import Exchange, Transport
+
+# Larger requests use HTTP, so that they do not delay keepalives.
+ITEM_BYTES_MAX: Final = TEXT_LENGTH_MAX
+# A full message is sent immediately, so that the cluster works while the client prepares the next one.
+ITEMS_PER_MESSAGE: Final = 32
+# An unused channel is closed before a node or a proxy does that, perhaps while a request is sent.
+IDLE_S: Final = 15.0
+# A node confirms a cancellation immediately. Otherwise, the connection may be dead.
+CONFIRMATION_S: Final = 1.0
+HEAD_BYTES_MAX: Final = 16 * 1024
+_CLUSTER_LINE: Final = re.compile(rf"\r\n{CLUSTER}: *([!-~]+)".encode(), re.IGNORECASE)
+
+Push: TypeAlias = tuple[str, dict[str, Any]]
+"""Name and data."""
+
+
+class _Item(msgspec.Struct, array_like=True, gc=False):
+    """A response, or a push with its name as `status`."""
+
+    id: int
+    status: int | str
+    body: msgspec.Raw
+    index: int | None
+    headers: dict[str, str] | None = None
+
+
+class Channel(asyncio.Protocol):
+    """A channel. It accepts requests before it is open, and passes those that it cannot send to HTTP.
+
+    Attributes:
+        cluster_id: the cluster of its node; before the handshake, the required one, or None.
+        heard_at: loop time of the last message; 0 if there was none.
+        opening: the task that connects.
+        closed: completes when the socket is closed.
+    """
+
+    def __init__(
+        self, transport: Transport, endpoint: str, cluster_id: str | None, open_s: float
+    ) -> None:
+        self.endpoint = endpoint
+        self.cluster_id = cluster_id
+        self.heard_at = 0.0
+        self._transport = transport
+        self._loop = loop = transport.loop
+        self._stream: asyncio.Transport | None = None
+        self._key = base64.b64encode(os.urandom(16))
+        self._authorization: dict[str, str] = {}
+        self._head = b""
+        self._frames = websocket.FrameReader(ANSWER_BYTES_MAX, is_masked=False)
+        self._exchanges: dict[int, Exchange] = {}
+        # Operations and cancellations, by id.
+        self._unsent: dict[int, bytes] = {}
+        self._last_id = 0
+        self._used_at = loop.time()
+        self._confirm_by = math.inf
+        self._is_open = self._is_retired = self._is_closed = False
+        self._timer = loop.call_later(open_s, self._time_out)
+        self.closed: asyncio.Future[None] = loop.create_future()
+        # Not with the loop's task factory: an eager task could fail before the first request is added.
+        self.opening = asyncio.Task(self._connect(), loop=loop)
+
+    # For the transport.
+
+    def has_room(self, now: float) -> bool:
+        """Return whether it accepts another request."""
+        if now > self._confirm_by:
+            self._confirm_by = math.inf
+            if not self.heard_at:
+                self._transport.use_http(self.endpoint)
+            self.retire()
+        elif not self._exchanges and now > self._used_at + IDLE_S:
+            self.retire()
+        return not self._is_retired and len(self._exchanges) < OPERATIONS_MAX
+
+    def send(self, exchange: Exchange, request: Request) -> bool:
+        """Send a request soon; return False if it is too large."""
+        sent = exchange.sent
+        self._last_id = id = self._last_id + 1
+        headers = None
+        if request.bearer is not None or "traceparent" in sent.headers:
+            headers = {name.lower(): value for name, value in sent.headers.items()}
+        body = None if sent.body is None else msgspec.Raw(sent.body)
+        item = _encode((id, f"{sent.method} {sent.path}", body, request.key, headers))
+        if len(item) > ITEM_BYTES_MAX:
+            return False
+        exchange.channel, exchange.id = self, id
+        self._exchanges[id] = exchange
+        if not self._unsent:
+            self._loop.call_soon(self._flush)
+        self._unsent[id] = item
+        if len(self._unsent) == ITEMS_PER_MESSAGE:
+            self._flush()
+        return True
+
+    def cancel(self, id: int) -> bool:
+        """Cancel a request in progress; return whether it was sent."""
+        del self._exchanges[id]
+        was_sent = self._unsent.pop(id, None) is None
+        if not self._unsent:
+            self._loop.call_soon(self._flush)
+        if was_sent:
+            self._unsent[id] = _encode((id, CANCEL))
+            self._confirm_by = min(self._confirm_by, self._loop.time() + CONFIRMATION_S)
+        return was_sent
+
+    def suspect(self, since: float) -> None:
+        """Retire if the node has sent nothing since this time: the connection may be dead.
+
+        A new channel may only be waiting for an election. It stays if it confirms its cancellations.
+        """
+        if 0 < self.heard_at <= since:
+            self.retire()
+
+    def retire(self) -> None:
+        """Accept no further requests, and close after the last response."""
+        self._is_retired = True
+        if not self._exchanges:
+            self.close("it is not used")
+
+    def close(self, why: str) -> None:
+        """Close the connection. The node cancels the requests in progress."""
+        if self._is_closed:
+            return
+        self._is_closed = self._is_retired = True
+        self._timer.cancel()
+        self.opening.cancel()
+        if self._stream is None:
+            self.closed.set_result(None)
+        elif not self._stream.is_closing():
+            if self._is_open:
+                # A forked process may still have the socket, and keep the connection open.
+                self._write(websocket.CLOSE, websocket.NORMAL.to_bytes(2))
+            self._stream.abort()
+        self._is_open = False
+        self._pass_to_http(list(self._unsent))
+        while self._exchanges:
+            self._exchanges.pop(next(iter(self._exchanges))).end(Broken("lost", why))
+
+    # Opening.
+
+    async def _connect(self) -> None:
+        try:
+            url = urlsplit(self.endpoint)
+            self._authorization = authorization(self._transport.token)
+            fields = {"Host": url.netloc, **self._authorization}
+            if self.cluster_id is not None:
+                fields[CLUSTER] = self.cluster_id
+            request = websocket.handshake(PATH, self._key, JSON, fields)
+            tls = (self._transport.tls or _default_tls()) if url.scheme == "https" else None
+            stream, _ = await self._loop.create_connection(
+                lambda: self, url.hostname or "", url.port or 443, ssl=tls
+            )
+            keep_alive(stream.get_extra_info("socket"))
+            stream.write(request)
+        except asyncio.CancelledError:
+            # uvloop does not report the end of a connection that is cancelled as it is made.
+            self.connection_lost(None)
+            raise
+        except ConnectionRefusedError as error:
+            self.close(str(error))
+        except (OSError, ValueError, RuntimeError) as error:
+            # If HTTP has the same error, the caller gets it from there.
+            self._fail(str(error))
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._stream = cast(asyncio.Transport, transport)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._stream = None
+        self._fail("the connection was closed" if exc is None else str(exc))
+        if not self.closed.done():
+            self.closed.set_result(None)
+
+    def _time_out(self) -> None:
+        self._fail("no handshake in time")
+
+    def _fail(self, why: str) -> None:
+        """Close. If the channel has never worked, the node or a proxy may not support it."""
+        if not self.heard_at and not self._is_closed:
+            self._transport.use_http(self.endpoint)
+        self.close(why)
+
+    def _read_head(self, data: bytes) -> bytes:
+        """Read the response to the handshake, and return the data after it."""
+        self._head += data
+        head, end, rest = self._head.partition(b"\r\n\r\n")
+        # The responses on a channel do not name the cluster, so a node without one is asked over HTTP.
+        if end and websocket.is_accepted(head, self._key) and (line := _CLUSTER_LINE.search(head)):
+            self.cluster_id = line[1].decode()
+            self._is_open = True
+            self._timer.cancel()
+            self._check_idle()
+            self._flush()
+        elif end or len(head) > HEAD_BYTES_MAX:
+            self._fail("the handshake was refused")
+        return rest
+
+    def _check_idle(self) -> None:
+        self._timer = self._loop.call_later(IDLE_S, self._check_idle)
+        self.has_room(self._loop.time())
+
+    # Sending.
+
+    def _flush(self) -> None:
+        if not self._is_open:
+            return
+        if self._has_old_token():
+            self._is_retired = True
+            self._pass_to_http(list(self._unsent))
+        items = list(self._unsent.values())
+        self._unsent.clear()
+        for at in range(0, len(items), ITEMS_PER_MESSAGE):
+            self._write(websocket.TEXT, b"[%b]" % b",".join(items[at : at + ITEMS_PER_MESSAGE]))
+        if self._is_retired:
+            self.retire()
+
+    def _has_old_token(self) -> bool:
+        try:
+            return authorization(self._transport.token) != self._authorization
+        except (OSError, ValueError):
+            return True
+
+    def _write(self, opcode: int, payload: bytes) -> None:
+        if self._stream is not None and not self._stream.is_closing():
+            self._stream.write(websocket.frame(opcode, payload, os.urandom(4)))
+
+    def _pass_to_http(self, ids: list[int]) -> None:
+        """Send requests over HTTP that the node has certainly not started."""
+        for id in ids:
+            if (exchange := self._exchanges.pop(id, None)) is not None:
+                self._unsent.pop(id, None)
+                self._transport.send_http(exchange)
+
+    # Receiving.
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_closed:
+            return
+        self._frames.feed(data if self._is_open else self._read_head(data))
+        try:
+            while self._is_open and (frame := self._frames.next()) is not None:
+                opcode, payload = frame
+                if opcode == websocket.TEXT:
+                    self._receive(_decode(payload))
+                elif opcode == websocket.PING:
+                    self._write(websocket.PONG, payload)
+                elif opcode == websocket.CLOSE:
+                    if int.from_bytes(payload[:2]) == DRAINED:
+                        self._pass_to_http(list(self._exchanges))
+                    self._fail(payload[2:].decode() or "the connection was closed")
+        except (ValueError, msgspec.MsgspecError) as error:
+            self._fail(f"invalid response: {error}")
+
+    def _receive(self, items: list[_Item]) -> None:
+        self.heard_at = self._used_at = self._loop.time()
+        self._confirm_by = math.inf
+        pushes: list[Push] = []
+        for item in items:
+            if item.status == "draining":
+                self._is_retired = True
+                self._transport.endpoints.failed(self.endpoint)
+            elif isinstance(item.status, str):
+                pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
+            elif (exchange := self._exchanges.pop(item.id, None)) is not None:
+                headers = {CLUSTER: cast(str, self.cluster_id), "Coterie-Index": str(item.index)}
+                if item.headers:
+                    headers |= {name.title(): value for name, value in item.headers.items()}
+                body = bytes(item.body)
+                exchange.end((item.status, headers, b"" if body == b"null" else body))
+        if pushes:
+            # After the callers have processed the responses, which may be the grants of these pushes.
+            self._loop.call_soon(self._transport.deliver, pushes)
+        if self._is_retired:
+            self.retire()
+
+
+@cache
+def _default_tls() -> ssl.SSLContext:
+    return ssl.create_default_context()
+
+
+_encode: Final = msgspec.json.Encoder().encode
+_decode: Final = msgspec.json.Decoder(list[_Item]).decode

@@ -1,0 +1,685 @@
+"""Decide how to send one request: which node to ask, when to repeat, and what a failure means.
+
+This module has no I/O and no clock. The caller sends what a step contains, reports the result, and gets the
+next step. Times are milliseconds of one monotonic clock.
+
+    call = Call(request, endpoints, policy, backoff, deadline_ms)
+    step = call.begin(now_ms)
+    while not isinstance(step, Done | Failed):
+        Send  -> start an attempt
+        Pause -> start nothing
+        An attempt ends -> step = call.answered(sent, …) | call.broke(sent, …)
+        None ends within `pause_ms` -> step = call.resumed(now_ms)
+
+If a node does not respond soon, the next one is asked as well, and the first response counts.
+
+A request with an Idempotency-Key takes effect only once. It is therefore repeated even if it is unknown
+whether an earlier attempt took effect. Other requests, unless they are marked as repeatable, are repeated
+only after failures that certainly prevented them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Container, Generator, Iterable, Mapping
+from functools import lru_cache
+from typing import Any, Literal, Protocol, TypeGuard, TypeVar, final
+from urllib.parse import quote
+
+import msgspec
+
+from coterie.client.refusals import FAILURES, REFUSALS, Occupied, Withdrawn
+from coterie.client.rpc.known_cluster import KnownCluster
+from coterie.errors import (
+    ConnectionLost,
+    CoterieError,
+    Definite,
+    Indefinite,
+    Refused,
+    Timeout,
+    WrongCluster,
+)
+
+KEY = "Idempotency-Key"
+CLUSTER = "Coterie-Cluster"
+FINAL = "~"
+# Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
+# 30 s.
+POLL_MS_MOST = 20_000
+DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
+# Maximum size of a response. Nodes send a few megabytes at most.
+ANSWER_BYTES_MAX = 64 << 20
+# The time for an attempt is not halved below this; fewer nodes are asked instead.
+ATTEMPT_MS_LEAST = 500
+# The next node is asked as well if a response takes longer than this, and several times longer than usual.
+# If all nodes are slow, more requests would make them slower.
+OVERDUE_MS_LEAST = 300
+OVERDUE_TIMES = 4
+# Endpoints have this time to name their cluster, or longer if responses are usually slow.
+COMPARISON_MS_LEAST = 500
+# Requests name sessions and grants in these members, or after these parts of their path.
+_BOUND_MEMBERS = ("session", "sessions", "token", "commands")
+_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
+_PROBLEM_WORDS = frozenset(
+    {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
+)
+_decode_object = msgspec.json.Decoder(dict[str, Any]).decode
+
+S = TypeVar("S", bound=msgspec.Struct)
+
+
+class Pauses(Protocol):
+    """Returns the lengths of pauses, as `backoff.Backoff` does."""
+
+    def next_ms(self) -> int:
+        """Return the next pause in ms."""
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """The retry policy of a client.
+
+    Attributes:
+        attempt_ms: time limit for the response of one node, without the wait of a long poll.
+        connect_ms: time limit for a connection to one node.
+        pause_first_ms: pause after all nodes have failed once.
+        pause_most_ms: the longest pause, also if a node requests a longer one with Retry-After.
+        attempts_max: maximum number of attempts.
+    """
+
+    attempt_ms: int = 5_000
+    connect_ms: int = 1_000
+    pause_first_ms: int = 50
+    pause_most_ms: int = 1_000
+    attempts_max: int = 2**31
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A request to any node.
+
+    Attributes:
+        path: starts with `/v1/`; its parts are quoted (see `path_of`).
+        body: JSON object, or None for no body.
+        key: Idempotency-Key of all attempts.
+        wait_ms: how long the cluster may delay the response.
+        is_repeatable: can be repeated without a key.
+        bearer: a waiting-room pass.
+        traceparent: the W3C trace context of the caller.
+    """
+
+    method: str
+    path: str
+    body: Mapping[str, object] | None = None
+    key: str | None = None
+    wait_ms: int = 0
+    is_repeatable: bool = False
+    bearer: str | None = None
+    traceparent: str | None = None
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the request changes nothing."""
+        return self.method in {"GET", "HEAD"}
+
+    @property
+    def may_repeat(self) -> bool:
+        """Whether it can be repeated if an earlier attempt may have taken effect."""
+        return self.key is not None or self.is_repeatable or self.is_read
+
+    @property
+    def may_overlap(self) -> bool:
+        """Whether it can be sent to several nodes at once."""
+        return self.may_repeat and not self.wait_ms
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether it may name a session, a token or an id that the cluster has given out."""
+        in_body = self.body is not None and any(name in self.body for name in _BOUND_MEMBERS)
+        return in_body or any(part in self.path for part in _BOUND_PATHS)
+
+
+class ClientClosed(RuntimeError):
+    """The client was closed."""
+
+    def __init__(self) -> None:
+        super().__init__("the client is closed")
+
+
+class ResponseBody(dict[str, Any]):
+    """The body of a response. A missing member raises an indefinite error, because the request may have
+    taken effect.
+    """
+
+    def __missing__(self, name: str) -> Any:
+        raise Indefinite(f'the response has no member "{name}"', code="bad_answer")
+
+
+class Response(msgspec.Struct, frozen=True):
+    """A successful response.
+
+    Attributes:
+        body: the decoded JSON object; empty for 204.
+        index: log position that the response reflects, or None.
+        endpoint: base URL of the node that responded.
+        first_sent_ms: when the first attempt that may have taken effect was sent. The request did not
+            take effect earlier.
+        last_sent_ms: when the successful attempt was sent.
+        stale_ms: maximum age of the data in a response to `?consistency=stale`, otherwise None.
+    """
+
+    status: int
+    body: dict[str, Any]
+    index: int | None
+    endpoint: str
+    first_sent_ms: int
+    last_sent_ms: int
+    stale_ms: int | None = None
+
+
+@final
+class Send(msgspec.Struct, frozen=True):
+    """Step: send a request to a node, with a time limit of `timeout_ms`.
+
+    Attributes:
+        sent_ms: the current time.
+        pause_ms: call `resumed` if no attempt ends within this time; None: wait until one ends.
+    """
+
+    endpoint: str
+    method: str
+    path: str
+    headers: dict[str, str]
+    body: bytes | None
+    connect_ms: int
+    timeout_ms: int
+    sent_ms: int
+    pause_ms: int | None
+
+
+@final
+class Pause(msgspec.Struct, frozen=True):
+    """Step: call `resumed` if no attempt ends within this time; None: wait until one ends."""
+
+    pause_ms: int | None
+
+
+@final
+class Done(msgspec.Struct, frozen=True):
+    """Step: the call succeeded."""
+
+    answer: Response
+
+
+@final
+class Failed(msgspec.Struct, frozen=True):
+    """Step: the call failed. `error.definite` means that it certainly had no effect."""
+
+    error: CoterieError
+
+
+Step = Send | Pause | Done | Failed
+Breakage = Literal["unsent", "lost", "late"]
+RawResponse = tuple[int, Mapping[str, str], bytes]
+"""Status, headers and body."""
+
+
+class Broken(Exception):
+    """An attempt has ended without a response; see `Call.broke`."""
+
+    def __init__(self, how: Breakage, why: str):
+        super().__init__(why)
+        self.how: Breakage = how
+        self.why = why
+
+
+def new_key() -> str:
+    """Return a new Idempotency-Key.
+
+    It starts with FINAL: after the call was refused, a delayed copy of the request must not succeed.
+    """
+    return FINAL + os.urandom(16).hex()
+
+
+@lru_cache(maxsize=1024)
+def path_of(*parts: str) -> str:
+    """Return `/v1/` and the parts. Each part is quoted, because names may contain slashes."""
+    return "/v1/" + "/".join(quote(part, safe="") for part in parts)
+
+
+def parse_endpoints(text: str, *, is_secure: bool = False) -> tuple[str, ...]:
+    """Return base URLs for addresses or URLs, separated by commas or spaces.
+
+    Args:
+        is_secure: `host:port` means HTTPS, and HTTP is rejected.
+
+    Raises:
+        ValueError: an address is invalid, or there is none.
+    """
+    found: list[str] = []
+    for word in text.replace(",", " ").split():
+        scheme, separator, rest = word.rstrip("/").partition("://")
+        if not separator:
+            scheme, rest = "https" if is_secure else "http", word
+        if is_secure and scheme == "http":
+            raise ValueError(f'endpoint "{word}" is not encrypted, but tls is set; use https://')
+        host, colon, port = rest.rpartition(":")
+        if scheme not in {"http", "https"} or "/" in rest or (scheme == "http" and not colon):
+            raise ValueError(
+                f'invalid endpoint "{word}"; expected host:port such as 127.0.0.1:7101'
+            )
+        if colon and (not host or not port.isdecimal() or int(port) > 65_535):
+            raise ValueError(
+                f'invalid endpoint "{word}"; expected host:port such as 127.0.0.1:7101'
+            )
+        if f"{scheme}://{rest}" not in found:
+            found.append(f"{scheme}://{rest}")
+    if not found:
+        raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
+    return tuple(found)
+
+
+class Endpoints:
+    """The nodes of a client, and the current one.
+
+    The client stays with a node until it fails. This uses the node's caches, and lets the client read its
+    own writes even with stale reads. All calls of a client share this object.
+
+    Attributes:
+        current: the current node.
+        has_answered: the current node has responded since it became the current one.
+        cluster: the cluster of the nodes.
+    """
+
+    __slots__ = ("_typical_ms", "_urls", "cluster", "current", "has_answered")
+
+    def __init__(self, urls: Iterable[str]):
+        self._urls = tuple(urls)
+        self._typical_ms = 0.0
+        self.has_answered = False
+        if not self._urls:
+            raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
+        self.current = self._urls[0]
+        self.cluster = KnownCluster(len(self._urls))
+
+    def __len__(self) -> int:
+        return len(self._urls)
+
+    def failed(self, url: str) -> None:
+        """Continue with the next node, unless another call already has."""
+        if url == self.current:
+            self.current = self.next((url,)) or url
+            self.has_answered = False
+
+    def answered(self, url: str, slower: Container[str], took_ms: int | None) -> None:
+        """Make a node the current one if the current one is slower.
+
+        Args:
+            url: the node that has responded.
+            slower: nodes that were asked as well and have not responded.
+            took_ms: duration of the request; None if it has waited.
+        """
+        if self.current in slower:
+            self.current = url
+        self.has_answered |= url == self.current
+        if took_ms is not None:
+            self._typical_ms += (took_ms - self._typical_ms) / (4 if self._typical_ms else 1)
+
+    @property
+    def overdue_ms(self) -> int:
+        """Time without a response after which another node is asked as well."""
+        return max(OVERDUE_MS_LEAST, int(OVERDUE_TIMES * self._typical_ms))
+
+    def next(self, asked: Container[str]) -> str | None:
+        """Return the next node that is not one of these, or None."""
+        at = self._urls.index(self.current)
+        order = (*self._urls[at:], *self._urls[:at])
+        return next((url for url in order if url not in asked), None)
+
+    def probes(self, now_ms: int) -> list[Send]:
+        """Return the requests for `compare`, to be sent at the same time."""
+        limit_ms = max(COMPARISON_MS_LEAST, self.overdue_ms)
+        # Most of these connections would never be used again.
+        headers = {"Connection": "close"}
+        return [
+            Send(url, "GET", "/livez", headers, None, limit_ms, limit_ms, now_ms, None)
+            for url in self._urls
+        ]
+
+    def compare(self, results: Mapping[str, object]) -> str | None:
+        """Compare the clusters of the nodes; see `KnownCluster.compare`.
+
+        Args:
+            results: by endpoint, the `RawResponse` to its probe, or an error.
+        """
+        ids = {
+            url: result[1].get(CLUSTER)
+            for url, result in results.items()
+            if isinstance(result, tuple) and result[0] == 200
+        }
+        for url in ids:
+            self.answered(url, set(self._urls) - ids.keys(), None)
+        return self.cluster.compare(ids)
+
+
+class Call:
+    """One request, until there is a response or its deadline has passed."""
+
+    def __init__(
+        self,
+        request: Request,
+        endpoints: Endpoints,
+        policy: Policy,
+        backoff: Pauses,
+        deadline_ms: int,
+    ):
+        self._request = request
+        self._body = None if request.body is None else msgspec.json.encode(request.body)
+        self._endpoints = endpoints
+        # All attempts go to this cluster, even if the client continues with another one.
+        self._cluster_id: str | None = None
+        self._policy = policy
+        self._backoff = backoff
+        self._deadline_ms = deadline_ms
+        self._attempts = 0
+        # Attempts in progress, by endpoint.
+        self._asked: dict[str, Send] = {}
+        self._tried: set[str] = set()
+        self._error: CoterieError | None = None
+        # Sending times of failed attempts that may have taken effect. After such an attempt, only a
+        # response of the cluster to the same key is definite.
+        self._open_ms: list[int] = []
+
+    def begin(self, now_ms: int) -> Step:
+        """Return the first step."""
+        return self._send(self._endpoints.current, now_ms)
+
+    def resumed(self, now_ms: int) -> Step:
+        """Return the next step if no attempt has ended within `pause_ms`."""
+        url = self._endpoints.next(self._tried | self._asked.keys())
+        if url is None or (self._asked and self._attempts >= self._policy.attempts_max):
+            return Pause(None)
+        return self._send(url, now_ms)
+
+    def answered(
+        self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
+    ) -> Step:
+        """Return the next step after an HTTP response."""
+        del self._asked[sent.endpoint]
+        found = headers.get(CLUSTER)
+        is_known = self._endpoints.cluster.accepts(found)
+        if not is_known or (found is not None and self._cluster_id not in (None, found)):
+            return self._other_cluster(sent, found, body)
+        if 200 <= status < 300:
+            return self._succeeded(sent, status, headers, body, now_ms)
+        problem = problem_in(body)
+        error = error_of(status, problem, sent.endpoint)
+        if status in {408, 502, 503, 504} and (problem is None or error.retryable):
+            return self._again(sent, error, _retry_after_ms(headers), now_ms)
+        self._endpoints.answered(sent.endpoint, self._asked, None)
+        # Another node may have the newer level already.
+        if status >= 500 or problem is None or error.code == "upgrade_not_finished":
+            return Failed(self._final(error))
+        # A refusal by the cluster is final, even after attempts with an unknown outcome: all attempts with
+        # the same key get the same response.
+        return Failed(error)
+
+    def broke(self, sent: Send, how: Breakage, why: str, now_ms: int) -> Step:
+        """Return the next step after an attempt without a response.
+
+        Args:
+            sent: the attempt.
+            how: `unsent` without a connection, `lost` if it was closed later, `late` after a timeout.
+            why: the reason, for error messages.
+            now_ms: the current time.
+        """
+        del self._asked[sent.endpoint]
+        detail = f"{sent.endpoint}: {why}"
+        if how == "unsent":
+            return self._again(sent, Definite(detail, code="unreachable"), 0, now_ms)
+        error = Timeout(detail) if how == "late" else ConnectionLost(detail)
+        return self._again(sent, error, 0, now_ms)
+
+    def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
+        """Fail after a response of another cluster, or a late one of a replaced cluster."""
+        self._endpoints.failed(sent.endpoint)
+        detail = f"{sent.endpoint} belongs to another cluster: {cluster_id}"
+        was_refused = (problem_in(body) or {}).get("code") == WrongCluster.code
+        if self._request.is_read or (was_refused and not self._open_ms and not self._asked):
+            return Failed(WrongCluster(detail))
+        return Failed(
+            Indefinite(f"{detail}; an attempt may have succeeded", code=WrongCluster.code)
+        )
+
+    def _succeeded(
+        self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
+    ) -> Step:
+        try:
+            decoded = _decode_object(body) if body else {}
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            detail = f"{sent.endpoint}: invalid response: {error}"
+            return self._again(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
+        took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
+        self._endpoints.answered(sent.endpoint, self._asked, took_ms)
+        first_sent_ms = sent.sent_ms
+        if self._attempts > 1:
+            in_progress_ms = (other.sent_ms for other in self._asked.values())
+            first_sent_ms = min([sent.sent_ms, *in_progress_ms, *self._open_ms])
+        return Done(
+            Response(
+                status=status,
+                body=ResponseBody(decoded),
+                index=_number(headers, "Coterie-Index"),
+                endpoint=sent.endpoint,
+                first_sent_ms=first_sent_ms,
+                last_sent_ms=sent.sent_ms,
+                stale_ms=_number(headers, "Coterie-Stale-Ms"),
+            )
+        )
+
+    def _send(self, endpoint: str, now_ms: int) -> Step:
+        timeout_ms = self._attempt_ms(now_ms)
+        if timeout_ms <= 0:
+            if self._asked:
+                return Pause(None)
+            late = Definite("the deadline passed before the request was sent", code="deadline")
+            return Failed(self._final(self._error or late))
+        self._attempts += 1
+        headers = {"Accept": "application/json"}
+        self._cluster_id = self._cluster_id or self._endpoints.cluster.id
+        if self._cluster_id is not None:
+            headers[CLUSTER] = self._cluster_id
+        if self._body is not None:
+            headers["Content-Type"] = "application/json"
+        if self._request.key is not None:
+            headers[KEY] = self._request.key
+        if self._request.bearer is not None:
+            headers["Authorization"] = f"Bearer {self._request.bearer}"
+        if self._request.traceparent is not None:
+            headers["traceparent"] = self._request.traceparent
+        sent = self._asked[endpoint] = Send(
+            endpoint=endpoint,
+            method=self._request.method,
+            path=self._request.path,
+            headers=headers,
+            body=self._body,
+            # A little less than the whole time: without a connection, the request was certainly not sent.
+            connect_ms=min(self._policy.connect_ms, max(1, timeout_ms * 9 // 10)),
+            timeout_ms=timeout_ms,
+            sent_ms=now_ms,
+            pause_ms=self._endpoints.overdue_ms if self._request.may_overlap else None,
+        )
+        return sent
+
+    def _again(self, sent: Send, error: CoterieError, asked_pause_ms: int, now_ms: int) -> Step:
+        """Return the next step after a failed attempt: another node, a pause, or the end."""
+        self._error = error
+        self._endpoints.failed(sent.endpoint)
+        self._tried.add(sent.endpoint)
+        if not error.definite:
+            self._open_ms.append(sent.sent_ms)
+            if not self._request.may_repeat:
+                return Failed(self._final(error))
+        if self._attempts < self._policy.attempts_max:
+            # A node without a leader may be disconnected from the others: ask all nodes before a pause.
+            if (untried := self._endpoints.next(self._tried | self._asked.keys())) is not None:
+                return self._send(untried, now_ms)
+            self._tried.clear()
+            pause_ms = max(self._backoff.next_ms(), min(asked_pause_ms, self._policy.pause_most_ms))
+            if now_ms + pause_ms < self._deadline_ms:
+                return Pause(pause_ms)
+        return Pause(None) if self._asked else Failed(self._final(error))
+
+    def _attempt_ms(self, now_ms: int) -> int:
+        """Return the time limit of an attempt that starts now.
+
+        If there are other nodes to ask, this is half of the remaining time, because a node may accept the
+        connection and never respond.
+        """
+        wait_ms, left_ms = self._request.wait_ms, self._deadline_ms - now_ms
+        patience_ms = left_ms - wait_ms
+        if self._request.may_repeat and len(self._tried) + 1 < len(self._endpoints):
+            patience_ms = max(ATTEMPT_MS_LEAST, patience_ms // 2)
+        return min(self._policy.attempt_ms + wait_ms, patience_ms + wait_ms, left_ms)
+
+    def _final(self, error: CoterieError) -> CoterieError:
+        """Return the error of the whole call for the last failure."""
+        if self._request.is_read:
+            return error
+        if error.definite and (self._open_ms or self._asked):
+            return Timeout(f"{error.detail}; an earlier attempt may have succeeded")
+        if isinstance(error, Definite) and not error.definite:
+            # Such as a leader that was deposed during the request. The class must not claim more.
+            return Indefinite(error.detail, code=error.code)
+        return error
+
+
+def short_polls(
+    request: Request, clock: Callable[[], int]
+) -> Generator[Request, Response, Response]:
+    """Split a request that waits into several that wait for a short time each.
+
+    Networks close connections that are silent for long. The queue position is kept in between.
+
+    Args:
+        clock: the clock of the client.
+
+    Yields:
+        the next request: `send` the response, or `throw` the refusal.
+
+    Returns:
+        the response to the whole request.
+
+    Raises:
+        Refused: it was not granted in time, or was refused for another reason.
+    """
+    assert request.body is not None
+    until_ms = clock() + request.wait_ms
+    left_ms, number = request.wait_ms, 0
+    while True:
+        wait_ms, number = min(left_ms, POLL_MS_MOST), number + 1
+        left_ms -= wait_ms
+        poll = msgspec.structs.replace(
+            request,
+            body={**request.body, "wait": f"{wait_ms}ms"},
+            key=None if request.key is None else _key_of(request.key, number),
+            wait_ms=wait_ms,
+        )
+        try:
+            answer = yield poll
+        except Refused as error:
+            if isinstance(error, Withdrawn):
+                # The connection was closed, and the client still waits.
+                left_ms = until_ms - clock()
+            elif not isinstance(error, Occupied):
+                raise
+            if left_ms <= 0:
+                raise
+            continue
+        nothing = [] in (answer.body.get("jobs"), answer.body.get("tasks"))
+        if not nothing or left_ms <= 0:
+            return answer
+
+
+def _key_of(key: str, number: int) -> str:
+    """Return the key of one of several requests. It is the same if all of them are repeated."""
+    if number == 1:
+        return key
+    import hashlib  # noqa: PLC0415 - loads OpenSSL, which few requests need
+
+    prefix = FINAL if key.startswith(FINAL) else ""
+    return prefix + hashlib.blake2b(f"{key} {number}".encode(), digest_size=16).hexdigest()
+
+
+def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> CoterieError:
+    """Return the error for an HTTP response other than 2xx.
+
+    Args:
+        status: HTTP status.
+        problem: the problem document. Without one, the response may come from a proxy.
+        endpoint: base URL of the node, for the message.
+    """
+    if problem is None:
+        detail = f"{endpoint} responded with {status} and no problem document"
+        if status >= 500 or status == 408:
+            return Indefinite(detail, code=f"http_{status}")
+        return Refused(detail, code=f"http_{status}", status=status, reason={})
+    code = str(problem["code"])
+    detail = str(problem.get("detail") or problem.get("title") or code)
+    # When in doubt, indefinite.
+    definite = problem.get("definite") is True
+    error: CoterieError
+    if code in FAILURES:
+        error = FAILURES[code](detail, definite=definite)
+    elif status < 500:
+        reason = {key: value for key, value in problem.items() if key not in _PROBLEM_WORDS}
+        kind = REFUSALS.get(code)
+        if kind is None:
+            error = Refused(detail, code=code, status=status, reason=reason)
+        else:
+            error = kind(detail, status=status, reason=reason)
+        error.definite = problem.get("definite") is not False
+    elif definite:
+        error = Definite(detail, code=code)
+    else:
+        error = Indefinite(detail, code=code)
+    if isinstance(problem.get("retryable"), bool):
+        error.retryable = problem["retryable"] is True
+    return error
+
+
+def is_refused(error: CoterieError) -> TypeGuard[Refused]:
+    """Return whether the cluster has refused the request, and not a proxy."""
+    return isinstance(error, Refused) and not error.code.startswith("http_")
+
+
+def value_of(answer: Response, kind: type[S]) -> S:
+    """Return the body of a response as a value. Unknown members are ignored.
+
+    Raises:
+        Indefinite: the body is invalid.
+    """
+    body: dict[str, Any] = answer.body
+    try:
+        return msgspec.convert(body, kind)
+    except msgspec.ValidationError as error:
+        raise Indefinite(
+            f"{answer.endpoint}: invalid {kind.__name__}: {error}", code="bad_answer"
+        ) from error
+
+
+def problem_in(body: bytes) -> dict[str, object] | None:
+    """Return the problem document in a body, or None."""
+    try:
+        problem = msgspec.json.decode(body, type=dict[str, object])
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return None
+    return problem if isinstance(problem.get("code"), str) else None
+
+
+def _retry_after_ms(headers: Mapping[str, str]) -> int:
+    seconds = headers.get("Retry-After", "")
+    return int(seconds) * 1_000 if seconds.isdecimal() and len(seconds) < 6 else 0
+
+
+def _number(headers: Mapping[str, str], name: str) -> int | None:
+    text = headers.get(name, "")
+    return int(text) if text.isdecimal() and len(text) < 20 else None

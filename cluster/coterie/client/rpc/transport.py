@@ -1,0 +1,420 @@
+"""The connections of an asyncio client: channels where they work, and HTTP through aiohttp otherwise.
+
+`core.py` decides which node to ask, and whether to repeat a request. This module does the I/O. A request
+on a channel has no task and no timer of its own, because they would cost more than the rest of the call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import socket
+import ssl
+import weakref
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import aiohttp
+from yarl import URL
+
+from coterie.api.schema.durations import roughly
+from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.channel import Channel, Push
+from coterie.client.rpc.retry import (
+    ANSWER_BYTES_MAX,
+    CLUSTER,
+    Breakage,
+    Broken,
+    Call,
+    ClientClosed,
+    Endpoints,
+    Failed,
+    Pause,
+    RawResponse,
+    Request,
+    Response,
+    Send,
+    Step,
+)
+from coterie.net.keepalive import keep_alive
+
+# How long a node is asked over HTTP after a channel to it has not worked.
+HTTP_ONLY_S: Final = 30.0
+# Calls whose time limits end within the same tick share a timer.
+TICK_S: Final = 0.01
+
+
+class Subscriber(Protocol):
+    """A session that gets its pushes."""
+
+    def _on_pushes(self, pushes: list[Push]) -> None: ...
+
+
+class Exchange:
+    """One attempt of a call: a request to one node, on a channel or in a task that uses HTTP.
+
+    Attributes:
+        began, due: loop time of its start, and of its timeout.
+        result: None while it is in progress. An exception is raised in the caller.
+        woken: the caller waits for this future.
+    """
+
+    __slots__ = ("began", "channel", "due", "id", "result", "sent", "task", "woken")
+
+    def __init__(self, sent: Send, now: float) -> None:
+        self.sent = sent
+        self.began = now
+        self.due = now + sent.timeout_ms / 1_000
+        self.channel: Channel | None = None
+        self.id = 0
+        self.task: asyncio.Task[None] | None = None
+        self.result: RawResponse | Broken | Exception | None = None
+        self.woken: asyncio.Future[None] | None = None
+
+    def end(self, result: RawResponse | Broken | Exception) -> None:
+        """Set the result, and wake the caller."""
+        self.result, self.channel = result, None
+        if self.woken is not None:
+            _wake(self.woken)
+
+    def cancel(self, how: Breakage = "lost", why: str = "the response was overdue") -> None:
+        """End without a response, unless it has ended."""
+        if self.result is None:
+            if self.task is not None:
+                self.task.cancel()
+            elif self.channel is not None and not self.channel.cancel(self.id):
+                how = "unsent"
+            self.end(Broken(how, why))
+
+
+class Transport:
+    """The connections of one client, in one process and event loop.
+
+    Attributes:
+        polls: by endpoint, functions that cancel its watches and waiting requests. The keys are
+            Idempotency-Keys if the requests have one.
+        subscribers: by the id of the session.
+    """
+
+    def __init__(
+        self,
+        endpoints: Endpoints,
+        clock: Callable[[], int],
+        tls: ssl.SSLContext | None,
+        token: str | Path | None,
+    ) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.endpoints = endpoints
+        self.tls = tls
+        self.token = token
+        self.polls: defaultdict[str, dict[object, Callable[[], object]]] = defaultdict(dict)
+        self.subscribers: weakref.WeakValueDictionary[str, Subscriber] = (
+            weakref.WeakValueDictionary()
+        )
+        self._clock = clock
+        self._http: aiohttp.ClientSession | None = None
+        self._channels: defaultdict[str, list[Channel]] = defaultdict(list)
+        self._uses_channels = not os.environ.get("COTERIE_NO_CHANNEL")
+        # Loop time, by endpoint.
+        self._http_until: dict[str, float] = {}
+        # Futures of callers, by the tick in which to wake them.
+        self._alarms: dict[int, set[asyncio.Future[None]]] = {}
+        self._is_closed = False
+
+    async def close(self) -> None:
+        """Close all connections."""
+        self._is_closed = True
+        channels = [channel for some in self._channels.values() for channel in some]
+        for channel in channels:
+            channel.close("the client was closed")
+        if self._http is not None:
+            await self._http.close()
+        for channel in channels:
+            await asyncio.wait((channel.opening, channel.closed))
+
+    # Calls.
+
+    async def run(self, call: Call, request: Request) -> Response:
+        """Take the steps of a call, and return its response."""
+        loop = self.loop
+        exchanges: list[Exchange] = []
+        step = call.begin(self._clock())
+        try:
+            # `isinstance` is slow for Structs.
+            while type(step) is Send or type(step) is Pause:
+                now = loop.time()
+                if type(step) is Send:
+                    exchanges.append(self._start(step, request, now))
+                resume_at = math.inf if step.pause_ms is None else now + step.pause_ms / 1_000
+                while (ended := _ended(exchanges, now)) is None and now < resume_at:
+                    woken, until = loop.create_future(), resume_at
+                    for exchange in exchanges:
+                        exchange.woken = woken
+                        if exchange.due < until:  # noqa: PLR1730 - `min` is slower
+                            until = exchange.due
+                    alarm = self._alarm(until)
+                    alarm.add(woken)
+                    try:
+                        await woken
+                    finally:
+                        alarm.discard(woken)
+                    now = loop.time()
+                if ended is None:
+                    step = call.resumed(self._clock())
+                else:
+                    exchanges.remove(ended)
+                    step = self._report(call, ended, request)
+            for slower in exchanges:
+                self.node_is_silent(slower.sent.endpoint, slower.began)
+        finally:
+            if exchanges:
+                await self._cancel(exchanges, request)
+        if type(step) is Failed:
+            raise step.error
+        return step.answer
+
+    def _start(self, sent: Send, request: Request, now: float) -> Exchange:
+        """Start an attempt.
+
+        An attempt that waits is cancelled when its node stops responding to other requests: another node
+        may have the response already.
+        """
+        if self._is_closed:
+            raise ClientClosed
+        exchange = Exchange(sent, now)
+        channel = self._channel(sent, now)
+        if channel is None or not channel.send(exchange, request):
+            self.send_http(exchange)
+        if request.wait_ms:
+            self.polls[sent.endpoint][request.key or exchange] = exchange.cancel
+        return exchange
+
+    def _report(self, call: Call, exchange: Exchange, request: Request) -> Step:
+        """Return the next step after an attempt has ended."""
+        sent, result = exchange.sent, exchange.result
+        if request.wait_ms:
+            self._forget_poll(exchange, request)
+        if isinstance(result, tuple):
+            status, headers, body = result
+            return call.answered(sent, status, headers, body, self._clock())
+        assert result is not None
+        if not isinstance(result, Broken):
+            raise result
+        if result.how != "lost":
+            self.node_is_silent(sent.endpoint, exchange.began)
+        why = result.why or f"no response within {roughly(sent.timeout_ms)}"
+        return call.broke(sent, result.how, why, self._clock())
+
+    async def _cancel(self, exchanges: list[Exchange], request: Request) -> None:
+        for exchange in exchanges:
+            exchange.cancel()
+            self._forget_poll(exchange, request)
+        if tasks := [exchange.task for exchange in exchanges if exchange.task is not None]:
+            await asyncio.wait(tasks)
+
+    def _forget_poll(self, exchange: Exchange, request: Request) -> None:
+        polls, key = self.polls[exchange.sent.endpoint], request.key or exchange
+        if polls.get(key) == exchange.cancel:
+            del polls[key]
+
+    async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
+        """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
+        woken = self.loop.create_future()
+        task.add_done_callback(lambda _: _wake(woken))
+        alarm = self._alarm(self.loop.time() + timeout_s)
+        alarm.add(woken)
+        try:
+            await woken
+        finally:
+            alarm.discard(woken)
+
+    def _alarm(self, at: float) -> set[asyncio.Future[None]]:
+        """Return the set of futures that are completed soon after this loop time."""
+        if at == math.inf:
+            return set()
+        tick = int(at / TICK_S) + 1
+        alarm = self._alarms.get(tick)
+        if alarm is None:
+            alarm = self._alarms[tick] = set()
+            self.loop.call_at(tick * TICK_S, self._ring, tick)
+        return alarm
+
+    def _ring(self, tick: int) -> None:
+        for woken in self._alarms.pop(tick):
+            _wake(woken)
+
+    def repeat(self, key: str) -> None:
+        """Send a waiting request again, because its response seems to be lost."""
+        for polls in self.polls.values():
+            if (cancel := polls.pop(key, None)) is not None:
+                cancel()
+
+    def node_is_silent(self, endpoint: str, since: float) -> None:
+        """Move requests that wait at a node without a timely response to the next node.
+
+        The node's name is resolved again.
+
+        Args:
+            since: loop time of the request. Channels that were silent since then are replaced.
+        """
+        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
+            self._http.connector.clear_dns_cache()
+        polls = self.polls[endpoint]
+        while polls:
+            polls.popitem()[1]()
+        for channel in self._channels[endpoint]:
+            channel.suspect(since)
+
+    # Channels.
+
+    def _channel(self, sent: Send, now: float) -> Channel | None:
+        """Return a channel for a request, or None if it needs HTTP."""
+        if sent.method == "HEAD" or not sent.path.startswith(("/v1/", "/livez")):
+            return None
+        channels = self._channels[sent.endpoint]
+        cluster_id = sent.headers.get(CLUSTER)
+        for channel in channels:
+            if channel.has_room(now) and cluster_id in (channel.cluster_id, None):
+                return channel
+        if not self._uses_channels or now < self._http_until.get(sent.endpoint, 0.0):
+            return None
+        # If it does not open, half of the time is left for HTTP.
+        open_s = min(sent.connect_ms, sent.timeout_ms / 2) / 1_000
+        new = Channel(self, sent.endpoint, cluster_id, open_s)
+        channels.append(new)
+        new.closed.add_done_callback(lambda _: channels.remove(new))
+        return new
+
+    def use_http(self, endpoint: str) -> None:
+        """Open no channel to a node for some time."""
+        self._http_until[endpoint] = self.loop.time() + HTTP_ONLY_S
+
+    def deliver(self, pushes: list[Push]) -> None:
+        """Pass pushes to their sessions."""
+        by_session: defaultdict[str, list[Push]] = defaultdict(list)
+        for name, data in pushes:
+            by_session[data.get("session", "")].append((name, data))
+        for session, own in by_session.items():
+            if (subscriber := self.subscribers.get(session)) is not None:
+                subscriber._on_pushes(own)
+
+    # HTTP.
+
+    def send_http(self, exchange: Exchange) -> None:
+        """Send a request over HTTP, in the time that is left."""
+        left_s = max(0.001, exchange.due - self.loop.time())
+        # aiohttp has the timer now: only it knows whether the request was sent.
+        exchange.channel, exchange.due = None, math.inf
+        exchange.task = self.loop.create_task(self._request(exchange, left_s))
+
+    async def send_all(self, requests: list[Send]) -> dict[str, object]:
+        """Send each request once over HTTP, at the same time; return the results by endpoint."""
+        exchanges = [Exchange(sent, self.loop.time()) for sent in requests]
+        await asyncio.gather(
+            *(self._request(each, each.sent.timeout_ms / 1_000) for each in exchanges)
+        )
+        return {each.sent.endpoint: each.result for each in exchanges}
+
+    async def _request(self, exchange: Exchange, left_s: float) -> None:
+        sent = exchange.sent
+        connect_s = min(sent.connect_ms / 1_000, left_s * 0.9)
+        result: RawResponse | Broken | Exception = Broken("lost", "the request was cancelled")
+        try:
+            async with self.pool().request(
+                sent.method,
+                # Encoded already: aiohttp would decode quoted slashes and dots in names.
+                URL(sent.endpoint + sent.path, encoded=True),
+                headers=authorization(self.token) | sent.headers,
+                data=sent.body,
+                timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=connect_s),
+                allow_redirects=False,
+            ) as response:
+                result = response.status, response.headers, await read_body(response)
+        except (aiohttp.ClientError, OSError) as error:
+            result = Broken(_breakage(error), _reason(error))
+        except Exception as error:  # noqa: BLE001 - raised in the caller
+            result = error
+        finally:
+            if exchange.result is None:
+                exchange.end(result)
+
+    def pool(self) -> aiohttp.ClientSession:
+        """Return the pool of HTTP connections."""
+        if self._is_closed:
+            raise ClientClosed
+        if self._http is None:
+            # Every call has its own time limit, and no call should wait for a free connection.
+            self._http = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(
+                    limit=0,
+                    ssl=True if self.tls is None else self.tls,
+                    socket_factory=_socket,
+                ),
+                timeout=aiohttp.ClientTimeout(total=None),
+                # Proxies may set cookies; the API does not use them.
+                cookie_jar=aiohttp.DummyCookieJar(),
+            )
+            # aiohttp would repeat a DELETE by itself, and the error of the second attempt would say that
+            # nothing was sent.
+            self._http._retry_connection = False
+        return self._http
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)
+
+
+def _ended(exchanges: list[Exchange], now: float) -> Exchange | None:
+    """Return an attempt that has a result or has timed out."""
+    for exchange in exchanges:
+        if now >= exchange.due:
+            exchange.cancel("late", "")
+        if exchange.result is not None:
+            return exchange
+    return None
+
+
+def _socket(address: tuple[Any, ...]) -> socket.socket:
+    family, kind, protocol, _, _ = address
+    made = socket.socket(family, kind, protocol)
+    keep_alive(made)
+    return made
+
+
+async def read_body(response: aiohttp.ClientResponse) -> bytes:
+    """Return the body of a response.
+
+    Raises:
+        ConnectionError: the body is larger than a node's can be.
+    """
+    parts: list[bytes] = []
+    size = 0
+    async for part in response.content.iter_any():
+        size += len(part)
+        if size > ANSWER_BYTES_MAX:
+            raise ConnectionError(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+        parts.append(part)
+    return b"".join(parts)
+
+
+def _reason(error: Exception) -> str:
+    """Return a short reason for an error. The caller adds the address."""
+    if not isinstance(error, aiohttp.ClientConnectorError) or isinstance(
+        error, aiohttp.ClientSSLError
+    ):
+        return str(error)
+    number = error.os_error.errno
+    # Numbers below 0 are errors of name resolution, which have their own text.
+    reason = os.strerror(number) if number and number > 0 else error.os_error.strerror
+    return reason.lower() if reason else str(error)
+
+
+def _breakage(error: Exception) -> Breakage:
+    """Return how an exchange failed. Without a connection, nothing was sent."""
+    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+        return "unsent"
+    return "late" if isinstance(error, TimeoutError) else "lost"

@@ -1,0 +1,203 @@
+"""Elections: one leader per group at a time.
+
+The leadership is a lock with the name `election/GROUP`. The cluster stores nothing else for it.
+
+    election = client.election("schedulers")
+
+    async def lead(leadership):
+        while True:
+            write(await next_job(), leadership.token)
+
+    await election.run(lead)        # until cancelled or `stop`; `lead` is cancelled when it is deposed
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.holdings import ELECTION, Candidacy
+from coterie.client.leases.renewer import LOG
+from coterie.client.leases.session import SESSION_ENDED
+from coterie.client.refusals import LockHeld, SessionExpired, SessionNotFound
+from coterie.client.rpc.connection import BaseClient
+from coterie.client.rpc.retry import Request, path_of
+from coterie.client.session import Session
+from coterie.client.workers.service import GRACE, Handler, Service, first_of
+from coterie.errors import CoterieError, LockLost, Refused
+
+# Pause after the session was lost, or could not be opened.
+PAUSE_MS = 500
+
+
+class Leader(msgspec.Struct, frozen=True):
+    """The leader of a group.
+
+    Attributes:
+        session: id of its session.
+        token: fencing token of its leadership; it increases with every election.
+        name: name of its session, if it has one and still exists.
+    """
+
+    session: str
+    token: int
+    name: str | None
+
+
+class Election(Service):
+    """The election of a group: read the leader, or become a candidate.
+
+    Examples:
+        >>> async def lead(leadership):
+        ...     print("leading", leadership.group)
+        >>> await client.election("scheduler", name="web-1").run(lead)
+        leading scheduler
+    """
+
+    def __init__(
+        self,
+        client: BaseClient,
+        group: str,
+        *,
+        name: str | None = None,
+        ttl: Length = "10s",
+        on_elected: Callable[[int], object] | None = None,
+        on_deposed: Callable[[int], object] | None = None,
+    ):
+        super().__init__(f"election of {group}")
+        self._client = client
+        self._group = group
+        self._session_name = name
+        self._ttl_ms = ms_of(ttl, "ttl")
+        self._on_elected = on_elected
+        self._on_deposed = on_deposed
+
+    async def leader(self) -> Leader | None:
+        """Return the current leader.
+
+        Examples:
+            >>> async with client.session(name="web-1") as web, web.candidate("scheduler"):
+            ...     await client.election("scheduler").leader()
+            Leader(session=..., token=..., name='web-1')
+        """
+        holders = (await self._client.lock(ELECTION + self._group)).holders
+        if not holders:
+            return None
+        session, token = holders[0].session, holders[0].token
+        try:
+            name = (await self._client.call(Request("GET", path_of("sessions", session)))).body[
+                "name"
+            ]
+        except (SessionExpired, SessionNotFound):
+            name = None
+        return Leader(session, token, name)
+
+    async def run(
+        self, lead: Handler[Candidacy], *, signals: bool = True, grace: Length = GRACE
+    ) -> None:
+        """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
+
+        When `lead` returns, the leader has resigned, and this method returns. Exceptions of `lead` are
+        raised here. When the leader is deposed, this method waits for the next election.
+
+        Args:
+            lead: a function that is called with the leadership. When the leader is deposed or should
+                stop, `demand()` and `token` of the leadership raise `LockLost`, and a coroutine function
+                is cancelled.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
+            grace: time that a function in a thread has after a signal.
+
+        Raises:
+            Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> async def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> await client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
+        """
+        async with self._running(signals, grace):
+            while not self._stopping.is_set():
+                if self._abandoned:
+                    # The function of the last leadership still runs in its thread.
+                    await self._unless_stopping(first_of(self._abandoned))
+                    continue
+                candidate = self._start_call(self._run_once(lead))
+                await asyncio.wait({candidate})
+                if candidate.cancelled() or candidate.result():
+                    return
+
+    def stop(self, *, grace: Length | None = None) -> None:
+        """End `lead`, and resign.
+
+        Args:
+            grace: time that a function in a thread has; by default, unlimited.
+
+        Examples:
+            >>> election = client.election("scheduler")
+            >>> async def lead(leadership):
+            ...     election.stop()
+            >>> await election.run(lead)
+        """
+        super().stop(grace=grace)
+        self._cancel_calls()
+
+    async def _run_once(self, lead: Handler[Candidacy]) -> bool:
+        """Be a candidate with one session; return True if the leader has resigned."""
+        has_led, raised = False, None
+        try:
+            async with Session(
+                self._client, ttl=self._ttl_ms / 1_000, name=self._session_name
+            ) as session:
+                self._log_recovery()
+                while not has_led:
+                    # The wait has a limit; continue to wait.
+                    with suppress(LockHeld):
+                        async with Candidacy(session, self._group) as candidacy:
+                            has_led = True
+                            try:
+                                await self._lead(candidacy, lead)
+                            except Exception as error:
+                                # The function may have lost something else.
+                                if isinstance(error, LockLost) and candidacy.state == "lost":
+                                    raise
+                                raised = error
+        except LockLost as loss:
+            if has_led:
+                LOG.warning(
+                    "%s: deposed, becoming a candidate again: %s",
+                    self._name,
+                    loss,
+                    exc_info=raised,
+                )
+            has_led, raised = False, None
+        except CoterieError as error:
+            # If only the resignation has failed, the end of the session releases the leadership.
+            if not has_led:
+                if isinstance(error, Refused) and not _may_retry(error):
+                    raise
+                self._log_trouble(error)
+        if raised is not None:
+            raise raised
+        if not has_led:
+            await asyncio.sleep(PAUSE_MS / 1_000)
+        return has_led
+
+    async def _lead(self, candidacy: Candidacy, lead: Handler[Candidacy]) -> None:
+        token = candidacy.token
+        LOG.info("%s: elected, token %d", self._name, token)
+        if self._on_elected is not None:
+            self._on_elected(token)
+        try:
+            await self._call(lead, candidacy)
+        finally:
+            if self._on_deposed is not None:
+                self._on_deposed(token)
+
+
+def _may_retry(error: Refused) -> bool:
+    return error.retryable or error.code in SESSION_ENDED or error.code == "withdrawn"

@@ -1,0 +1,1 @@
+"""The settings of a node, its certificates and its secrets."""

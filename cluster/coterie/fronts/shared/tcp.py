@@ -1,0 +1,197 @@
+"""A TCP server for the fronts that do not use HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias, cast
+
+import structlog
+
+from coterie.host.clock import monotonic
+from coterie.net.keepalive import keep_alive
+from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES, Limits
+from coterie.net.tls import Handshake, lacks_certificate
+
+Serve: TypeAlias = Callable[["ClientReader", asyncio.StreamWriter], Awaitable[None]]
+"""Serves one connection, which is closed afterwards. It is cancelled when the server stops."""
+
+CONNECTIONS_MAX: Final = 16_384
+READ_BYTES: Final = 64 * 1024
+"""Approximate maximum of unprocessed data for each connection."""
+
+_log = structlog.get_logger("coterie.fronts")
+
+
+class ClientReader(asyncio.StreamReader):
+    """Reads from a client, and counts the bytes of its incomplete requests.
+
+    Attributes:
+        parsing: returns the number of bytes that were read, but are not a complete request yet.
+        unread: number of bytes that were received, but not read.
+    """
+
+    def __init__(self, limits: Limits, *, loop: asyncio.AbstractEventLoop):
+        super().__init__(limit=READ_BYTES, loop=loop)
+        self.parsing: Callable[[], int] = int
+        self._limits = limits
+        self.unread = 0
+        self._is_silent = True
+        self._is_counted = False
+        self._stream: asyncio.Transport | None = None
+
+    def set_transport(self, transport: asyncio.BaseTransport) -> None:
+        """Called when the connection is made."""
+        super().set_transport(transport)
+        # uvloop's transports are not subclasses of asyncio's.
+        self._stream = cast(asyncio.Transport, transport)
+
+    def feed_data(self, data: bytes) -> None:  # type: ignore[override] # as the protocol calls it
+        """Called when data has arrived."""
+        super().feed_data(data)
+        if self._is_silent:
+            self._is_silent = False
+            self._limits.begin(self)
+        self.unread += len(data)
+        self._count()
+
+    async def read(self, n: int = -1) -> bytes:
+        """Read up to `n` bytes."""
+        self._count()
+        data = await super().read(n)
+        self.unread -= len(data)
+        return data
+
+    def _count(self) -> None:
+        size = self.unread + self.parsing()
+        if size > UNCOUNTED_BYTES or self._is_counted:
+            self._is_counted = size > UNCOUNTED_BYTES
+            BUFFERS.update(self, size if self._is_counted else 0)
+
+    def force_close(self) -> None:
+        """Close the connection."""
+        assert self._stream is not None
+        self._stream.abort()
+
+    def closed(self) -> None:
+        """Called when the connection has ended."""
+        self._limits.closed(self)
+        BUFFERS.update(self, 0)
+
+
+class TcpServer:
+    """Accepts connections, and limits their number.
+
+    Clients may be idle for hours, so they have no time limit. If there are too many connections, a new one
+    replaces one that has never sent anything.
+
+    Args:
+        name: for log messages.
+        connections_max: further connections are closed immediately.
+    """
+
+    def __init__(self, name: str, serve: Serve, *, connections_max: int = CONNECTIONS_MAX):
+        self.name = name
+        self._serve = serve
+        self._limits = Limits(
+            limit=connections_max, head_timeout_s=math.inf, idle_timeout_s=math.inf, clock=monotonic
+        )
+        self._listening: list[asyncio.Server] = []
+        self._open: set[asyncio.Task[None]] = set()
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """Host and port of every listening socket."""
+        return [sock.getsockname()[:2] for server in self._listening for sock in server.sockets]
+
+    @property
+    def connections(self) -> int:
+        """Number of open connections."""
+        return len(self._open)
+
+    @property
+    def refused(self) -> int:
+        """Number of connections that were refused."""
+        return self._limits.refused
+
+    async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
+        """Listen on an address.
+
+        Raises:
+            OSError: the address is in use, or not one of this machine.
+        """
+        loop = asyncio.get_running_loop()
+
+        def accept() -> asyncio.Protocol:
+            reader = ClientReader(self._limits, loop=loop)
+            return asyncio.StreamReaderProtocol(reader, self._on_connection, loop=loop)
+
+        def accept_tls() -> asyncio.Protocol:
+            assert tls is not None
+            return Handshake(tls, self._limits, accept)
+
+        server = await loop.create_server(
+            accept if tls is None else accept_tls, host, port, backlog=1024
+        )
+        for listening in server.sockets:
+            keep_alive(listening)
+        self._listening.append(server)
+
+    def drain(self) -> None:
+        """Accept no new connections."""
+        for server in self._listening:
+            server.close()
+
+    async def stop(self, grace_s: float) -> None:
+        """Wait for all connections to end; abort those that are left after the grace period."""
+        self.drain()
+        if self._open:
+            await asyncio.wait(tuple(self._open), timeout=grace_s)
+        for task in tuple(self._open):
+            task.cancel()
+        if self._open:
+            await asyncio.wait(tuple(self._open))
+        for handshake in self._limits:
+            handshake.force_close()
+
+    def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        assert isinstance(reader, ClientReader)
+        is_allowed = self._limits.opened(reader)
+        if lacks_certificate(writer):
+            _log.info("client without a certificate refused", front=self.name)
+            is_allowed = False
+        if is_allowed:
+            task = asyncio.get_running_loop().create_task(self._run(reader, writer))
+            self._open.add(task)
+            task.add_done_callback(self._open.discard)
+        else:
+            writer.transport.abort()
+            reader.closed()
+
+    async def _run(self, reader: ClientReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            sock = writer.get_extra_info("socket")
+            if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await self._serve_one(reader, writer)
+            writer.close()
+            await writer.wait_closed()
+        except asyncio.CancelledError:
+            # By `stop`, which waits for this task.
+            writer.transport.abort()
+        except (ConnectionError, TimeoutError):
+            writer.transport.abort()  # The client has disconnected.
+        finally:
+            reader.closed()
+
+    async def _serve_one(self, reader: ClientReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            await self._serve(reader, writer)
+        except (ConnectionError, TimeoutError):
+            raise
+        except Exception:  # noqa: BLE001 - an error must not affect other connections
+            _log.exception("internal error; connection closed", front=self.name)
+            raise ConnectionAbortedError from None

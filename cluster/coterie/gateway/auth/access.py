@@ -1,0 +1,206 @@
+"""Access control: the check of every request.
+
+What a request needs follows from the contract: a read needs `read` for the object in its path, and a
+command needs its `verb` for the objects that it names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from coterie.api.access import (
+    SetToken,
+)
+from coterie.api.batch import Batch
+from coterie.api.jobs import JobNotFound
+from coterie.api.schema.base import Command
+from coterie.errors import Refused
+from coterie.gateway.auth.principals import KIND_OF, KINDS, FrontPrincipal, NotYetKnown, Principal
+from coterie.gateway.operations.derived import command_maker
+from coterie.gateway.operations.parsing import ParsedRequest, check_id
+from coterie.gateway.operations.route import Backup, Local, Route
+from coterie.gateway.replies import Problem
+from coterie.gateway.replies.derived import problem_of
+from coterie.machine.machine import Machine
+from coterie.machine.primitives.access import Access
+from coterie.node.api import NodeApi
+
+
+class Need(NamedTuple):
+    """A right that a request needs. An empty name stands for all objects of this kind."""
+
+    verb: str
+    kind: str
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.verb} {self.kind}/{self.name}"
+
+
+def check(
+    machine: Machine, route: Route, request: ParsedRequest, command: Command | None
+) -> tuple[ParsedRequest, list[Need]]:
+    """Refuse a request that its principal may not send. This is the only place that checks rights.
+
+    Args:
+        command: of a request that changes the state.
+
+    Returns:
+        the request, which lists only what the principal may read; and the rights that it needs.
+
+    Raises:
+        Problem: `forbidden`.
+    """
+    principal = request.principal
+    if command is not None:
+        needs = _needs_of_all(machine, command, principal)
+    elif isinstance(route, Backup) or (isinstance(route, Local) and route.method != "GET"):
+        needs = [Need("admin", route.tag)]
+    elif "prefix" in request.query and not request.path and route.tag != "watch":
+        # A list: only the names that may be read.
+        wanted = request.query["prefix"]
+        prefixes = _common(wanted, principal.prefixes("read", route.tag))
+        needs = [] if prefixes else [Need("read", route.tag, wanted)]
+        request = replace(request, query={**request.query, "prefixes": prefixes})
+    else:
+        needs = _needs_to_read(machine, route, request)
+    _demand(principal, needs)
+    return request, needs
+
+
+class FrontGuard:
+    """Checks what clients of a front may do; see `fronts.node_client.Guard`.
+
+    Args:
+        rights: returns the rights that they have now. It may raise a Problem.
+    """
+
+    def __init__(self, node: NodeApi, rights: Callable[[Access], Iterable[str]]) -> None:
+        self._node = node
+        self._rights = rights
+        self._principal = FrontPrincipal("fronts", ())
+
+    def __call__(self, command: Command | None, kind: str, name: str) -> None:
+        machine = self._node.machine
+        try:
+            rights = tuple(dict.fromkeys(self._rights(machine.access)))
+            if rights != self._principal.rights:
+                self._principal = FrontPrincipal("fronts", rights)
+            principal = self._principal
+            if command is not None:
+                _demand(principal, _needs_of_all(machine, command, principal))
+            elif kind:
+                _demand(principal, [Need("read", kind, name)])
+        except Problem as problem:
+            raise Refused(
+                problem.detail,
+                code=problem.code,
+                status=problem.status,
+                reason=dict(problem.reason),
+            ) from None
+
+
+def forbidden(principal: Principal, need: Need) -> Problem:
+    """Return the refusal because a right is missing."""
+    return Problem(
+        "forbidden",
+        f'"{principal.name}" may not do this; a role with the right "{need}" is necessary',
+        need._asdict(),
+    )
+
+
+def _demand(principal: Principal, needs: Iterable[Need]) -> None:
+    for need in needs:
+        if not principal.may(*need):
+            raise forbidden(principal, need)
+
+
+def _needs_of_all(machine: Machine, command: Command, principal: Principal) -> list[Need]:
+    """Return the rights that a command, or each command of a batch, needs."""
+    commands = command.commands if isinstance(command, Batch) else (command,)
+    return [need for one in commands for need in _needs_of(machine, one, principal)]
+
+
+def _needs_of(machine: Machine, command: Command, principal: Principal) -> Iterable[Need]:
+    """Return the rights that a command needs: its verb for every object that it names.
+
+    Raises:
+        Problem: it is for the session of another principal.
+    """
+    kind = type(command).__module__.rpartition(".")[2]
+    sessions = getattr(command, "sessions", None) or (getattr(command, "session", None),)
+    for session in sessions:
+        if session is not None and not principal.owns(session):
+            raise forbidden(principal, Need("admin", "sessions"))
+    if kind in {"sessions", "access"}:
+        return [Need(command.verb, kind)]
+    if (job := getattr(command, "job", None)) is not None:
+        return _needs_of_job(machine, principal, command.verb, job)
+    names = list(command.texts_inside())
+    if command.texts:
+        names.append(getattr(command, command.texts[0]))
+    return [Need(command.verb, kind, name) for name in names or [""]]
+
+
+def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> list[Need]:
+    principal, tag = request.principal, route.tag
+    session = request.path.get("session", request.query.get("session"))
+    if tag in {"sessions", "explain"} or session is not None:
+        needs = [] if session and principal.owns(session) else [Need("read", "sessions")]
+        if (want := request.query.get("want")) is not None:
+            needs.append(Need("read", KIND_OF[want[0]], want[1]))
+        return needs
+    if tag == "watch":
+        # The events are filtered.
+        return (
+            [] if any(principal.prefixes("read", kind) for kind in KINDS) else [Need("read", "*")]
+        )
+    if tag == "access":
+        return []
+    if "job" in request.path:
+        return _needs_of_job(machine, principal, "read", check_id(request.path["job"], "job"))
+    name = next(iter(request.path.values()), "")
+    return [Need("read", "cluster" if tag == "health" else tag, name)]
+
+
+def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) -> list[Need]:
+    """Return the right for the tube of a job; none for a job that existed, because nothing can happen.
+
+    Raises:
+        NotYetKnown: there was no such job yet.
+        Problem: the principal may not read the tube, so the refusal does not name it.
+    """
+    store = machine.jobs.store
+    if (job := store.jobs.get(id)) is not None:
+        if not principal.may("read", "jobs", job.tube.name):
+            raise Problem(
+                "forbidden",
+                f'"{principal.name}" may not do this; a role with the right to {verb} the tube of '
+                f"job {id} is necessary",
+                Need(verb, "jobs")._asdict(),
+            )
+        return [Need(verb, "jobs", job.tube.name)]
+    if id > store.last_id:
+        problem = problem_of(JobNotFound(id))
+        raise NotYetKnown(problem.code, problem.detail, problem.reason)
+    return []
+
+
+def _common(wanted: str, allowed: Iterable[str]) -> tuple[str, ...]:
+    """Return the prefixes of the names that begin with `wanted` and with an allowed prefix, in order."""
+    found = {
+        max(wanted, one, key=len)
+        for one in allowed
+        if one.startswith(wanted) or wanted.startswith(one)
+    }
+    return tuple(
+        one
+        for one in sorted(found)
+        if not any(one != other and one.startswith(other) for other in found)
+    )
+
+
+_token_of = command_maker(SetToken, "/v1/tokens/{id}")

@@ -1,0 +1,108 @@
+"""JWTs (RFC 7519) of configured issuers, such as OIDC providers or Kubernetes, as access tokens."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import cryptography  # noqa: F401 - PyJWT needs it for these algorithms
+import jwt
+
+from coterie.config.settings import ConfigError
+from coterie.host.clock import SKEW_MS_MAX
+
+ALGORITHMS: Final = ("RS256", "ES256")
+
+
+class JwtIssuers:
+    """Verifies JWTs.
+
+    Args:
+        issuers: the accepted values of the claim `iss`, by a short name.
+        audience: the required claim `aud`.
+        folder: has the public keys (JWKS) of each issuer in `<name>.json`.
+
+    Attributes:
+        revision: changes with the keys.
+
+    Raises:
+        ConfigError: a file cannot be used.
+    """
+
+    def __init__(self, issuers: Mapping[str, str], audience: str, folder: Path) -> None:
+        self._names = {url: name for name, url in issuers.items()}
+        self._audience = audience
+        self._folder = folder
+        # By the name of the issuer: the content of its file, and its keys by their ids.
+        self._texts: dict[str, str] = {}
+        self._keys: dict[str, dict[str | None, jwt.PyJWK]] = {}
+        self.revision = 0
+        self.renew()
+
+    def renew(self) -> bool:
+        """Read the files again; return whether one has changed.
+
+        Raises:
+            ConfigError: a file cannot be used; its old keys stay in use. The same error is raised only once.
+        """
+        before, problems = self.revision, []
+        for name in self._names.values():
+            file = self._folder / f"{name}.json"
+            try:
+                text = file.read_text(encoding="utf-8")
+            except (OSError, UnicodeDecodeError):
+                text = ""
+            if text == self._texts.get(name):
+                continue
+            self._texts[name] = text
+            if keys := _keys_in(text):
+                self._keys[name] = keys
+                self.revision += 1
+            else:
+                wanted = f"a readable JWKS file with keys for {' or '.join(ALGORITHMS)}"
+                problems.append(f'jwt_keys: "{file}" cannot be used; expected {wanted}')
+        if problems:
+            raise ConfigError(problems)
+        return self.revision != before
+
+    def read(self, text: str) -> tuple[str, int]:
+        """Return the client of a JWT, and when the JWT expires in milliseconds since 1970.
+
+        The client is `<name of the issuer>:<subject>`, so that an issuer cannot act for other clients.
+
+        Raises:
+            ValueError: the JWT is not valid.
+        """
+        try:
+            unverified = jwt.decode(text, options={"verify_signature": False})
+            name = self._names.get(str(unverified.get("iss")))
+            if name is None:
+                raise jwt.InvalidIssuerError("Unknown issuer")
+            key = self._keys[name].get(jwt.get_unverified_header(text).get("kid"))
+            if key is None:
+                raise jwt.InvalidKeyError("Unknown key")
+            claims = jwt.decode(
+                text,
+                key,
+                ALGORITHMS,
+                audience=self._audience,
+                leeway=SKEW_MS_MAX / 1000,
+                options={"require": ["exp", "sub"]},
+            )
+        except (jwt.PyJWTError, RecursionError) as error:
+            # The message may contain parts of the JWT.
+            reason = str(error)[:100].encode(errors="replace").decode()
+            raise ValueError(
+                f"invalid JWT: {reason}; expected one from {' or '.join(self._names)} for the audience "
+                f'"{self._audience}", signed with a key in jwt_keys'
+            ) from error
+        return f"{name}:{claims['sub']}", int(claims["exp"]) * 1000 + SKEW_MS_MAX
+
+
+def _keys_in(text: str) -> dict[str | None, jwt.PyJWK]:
+    try:
+        found = jwt.PyJWKSet.from_json(text).keys
+    except (AttributeError, ValueError, jwt.PyJWTError):
+        return {}
+    return {key.key_id: key for key in found if key.algorithm_name in ALGORITHMS}

@@ -1,0 +1,252 @@
+"""Principals: who sends a request, and what it may do.
+
+A principal is found by the bearer token of the request, or by the certificate of the client, without
+I/O. The rights are those of `api/access.py`. Sessions and Idempotency-Keys belong to the principal that
+has made them: their ids and keys end with a mark that every node computes from its name. In keys, it
+follows a space, because clients choose their keys, but cannot send a space.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from coterie.api.access import BUILT_IN_ROLES
+from coterie.api.primitives import COLLECTIONS
+from coterie.api.schema.base import Verb
+from coterie.gateway.replies import Problem
+from coterie.host.clock import wall_ms
+from coterie.machine.kernel.events import Event
+from coterie.machine.primitives.access import Access
+
+if TYPE_CHECKING:
+    from coterie.gateway.auth.jwts import JwtIssuers  # It needs libraries that are optional.
+
+KIND_OF: Final = {kind: "jobs" if kind == "tube" else f"{kind}s" for kind in COLLECTIONS}
+"""The kinds of objects in rights, by those of the state machine."""
+
+KINDS: Final = (*KIND_OF.values(), "access", "cluster")
+"""All kinds that rights can name."""
+
+KNOWN_MAX: Final = 10_000
+"""Tokens whose principals are cached."""
+
+ROOT_ID: Final = "root"
+_ROOT_LABEL: Final = b"coterie root token, version 1"
+_MARK: Final = re.compile("-[0-9a-f]{12}$")
+_OWN_KEY_LENGTH_MAX: Final = 240
+"""Longer keys are stored as a digest, so that there is room for the mark."""
+
+_CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="coterie"'}
+_INCLUDED: Final[Mapping[str, tuple[Verb, ...]]] = {
+    "read": ("read",),
+    "use": ("read", "use"),
+    "admin": ("read", "use", "admin"),
+}
+
+
+class Principal:
+    """A client, with its rights.
+
+    Attributes:
+        name: as its token says; empty if it is unknown.
+        mark: end of the ids of its sessions.
+        expires_ms: wall time at which its token expires.
+    """
+
+    __slots__ = ("_prefixes", "expires_ms", "mark", "name", "rights", "roles")
+
+    def __init__(
+        self,
+        name: str,
+        rights: Iterable[str],
+        roles: tuple[str, ...] = (),
+        expires_ms: int | None = None,
+    ) -> None:
+        self.name = name
+        self.roles = roles
+        self.rights = tuple(dict.fromkeys(rights))
+        self.expires_ms = expires_ms
+        digest = hashlib.blake2b(name.encode(), digest_size=6)
+        self.mark = f"-{digest.hexdigest()}" if name else ""
+        # By verb and kind: how the names begin.
+        self._prefixes: dict[tuple[str, str], tuple[str, ...]] = {}
+        for right in self.rights:
+            verb, _, rest = right.partition(" ")
+            kind, _, prefix = rest.partition("/")
+            for included in _INCLUDED[verb]:
+                for each in KINDS if kind == "*" else (kind,):
+                    self._prefixes[included, each] = (*self.prefixes(included, each), prefix)
+                if included == "use":
+                    # Whoever may use anything needs sessions, which belong to it.
+                    self._prefixes["use", "sessions"] = ("",)
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether its token has expired."""
+        return self.expires_ms is not None and wall_ms() >= self.expires_ms
+
+    def prefixes(self, verb: str, kind: str) -> tuple[str, ...]:
+        """Return how the names begin with which this principal may do something."""
+        return self._prefixes.get((verb, kind), ())
+
+    def may(self, verb: str, kind: str, name: str) -> bool:
+        """Return whether this principal may do something. An empty name stands for all objects."""
+        return name.startswith(self.prefixes(verb, kind))
+
+    def owns(self, session: str) -> bool:
+        """Return whether this principal may act for a session."""
+        return session.endswith(self.mark) or self.may("admin", "sessions", "")
+
+    def own_key(self, key: str) -> str:
+        """Return an Idempotency-Key as it is stored: every principal has its own keys."""
+        if not self.mark:
+            return key
+        if len(key) > _OWN_KEY_LENGTH_MAX:
+            # The first character can have a meaning; see `machine/kernel/outcomes.py`.
+            key = key[0] + hashlib.sha256(key.encode()).hexdigest()
+        return f"{key} {self.mark[1:]}"
+
+    def may_see(self, event: Event) -> bool:
+        """Return whether this principal may see an event: of its sessions, or of what it may read."""
+        return (event.session is not None and event.session.endswith(self.mark)) or self.may(
+            "read", KIND_OF[event.kind], event.name
+        )
+
+
+class FrontPrincipal(Principal):
+    """The clients of fronts. Their sessions have no mark, because older systems have other ids."""
+
+    def owns(self, session: str) -> bool:
+        return _MARK.search(session) is None or self.may("admin", "sessions", "")
+
+
+ANYBODY: Final = Principal("", ("admin *",))
+"""The principal of requests without a valid token, if access control is off."""
+
+
+class NotYetKnown(Problem):
+    """The request names a token or a job that this node does not know, or not yet."""
+
+
+class Principals:
+    """Finds the principals of requests.
+
+    Args:
+        secrets: of the cluster; the root token is derived from each of them. They can change.
+        issuers: their JWTs are accepted as access tokens.
+
+    Attributes:
+        is_on: requests need a token, and rights are checked.
+    """
+
+    def __init__(
+        self,
+        secrets: Sequence[bytes] = (),
+        *,
+        is_on: bool = False,
+        issuers: JwtIssuers | None = None,
+    ) -> None:
+        self.is_on = is_on
+        self._secrets = secrets
+        self._issuers = issuers
+        # By the value of the header field, or the names in the certificate, as of a revision of a state.
+        self._known: dict[str | tuple[str, ...], Principal] = {}
+        self._as_of: tuple[object, ...] = ()
+
+    def find(
+        self, access: Access, authorization: str | None, names: tuple[str, ...] = ()
+    ) -> Principal:
+        """Return the principal of a request.
+
+        Args:
+            names: in the certificate of the client. They count if there is no token.
+
+        Raises:
+            Problem: the client is unknown, but access control is on.
+        """
+        keys = None if self._issuers is None else self._issuers.revision
+        as_of = (access, access.revision, keys, *self._secrets)
+        if as_of != self._as_of or len(self._known) >= KNOWN_MAX:
+            self._known.clear()
+            self._as_of = as_of
+        principal = self._known.get(authorization or names)
+        if principal is None or principal.has_expired:
+            try:
+                principal = self._identify(access, authorization, names)
+            except Problem:
+                if self.is_on:
+                    raise
+                return ANYBODY
+            self._known[authorization or names] = principal
+        return principal
+
+    def _identify(
+        self, access: Access, authorization: str | None, names: tuple[str, ...]
+    ) -> Principal:
+        if not authorization:
+            if names:
+                return _with_role(access, names)
+            detail = "send an access token: Authorization: Bearer ct_…"
+            raise Problem("access_token_missing", detail, headers=_CHALLENGE)
+        scheme, _, token = authorization.strip().partition(" ")
+        token = token.strip()
+        if scheme.lower() == "bearer":
+            if self._issuers is not None and not token.startswith("ct_"):
+                try:
+                    name, expires_ms = self._issuers.read(token)
+                except ValueError as error:
+                    raise Problem("access_token_invalid", str(error), headers=_CHALLENGE) from None
+                return _with_role(access, (name,), expires_ms)
+            principal = self._of_token(access, token)
+            if principal is not None and not principal.has_expired:
+                return principal
+        detail = "the access token is unknown or has expired; ask for a new one"
+        raise NotYetKnown("access_token_invalid", detail, headers=_CHALLENGE)
+
+    def _of_token(self, access: Access, text: str) -> Principal | None:
+        start, _, secret = text.rpartition("_")
+        id = start.removeprefix("ct_")
+        if id == ROOT_ID:
+            known = [root_token(key).encode() for key in self._secrets]
+            matches = [hmac.compare_digest(token, text.encode()) for token in known]
+            return Principal("root", ("admin *",)) if any(matches) else None
+        token = access.tokens.names.get(id)
+        if token is None or not start.startswith("ct_"):
+            return None
+        digest = hashlib.sha256(secret.encode()).hexdigest()
+        if not hmac.compare_digest(digest, token.digest):
+            return None
+        rights = rights_of(access, token.roles)
+        return Principal(token.principal, rights, token.roles, token.expires_ms)
+
+
+def _with_role(access: Access, names: tuple[str, ...], expires_ms: int | None = None) -> Principal:
+    """Return the principal with the first of these names that is also the name of a role.
+
+    The built-in roles do not count, because a client may be called "admin" by chance.
+
+    Raises:
+        NotYetKnown: there is no such role.
+    """
+    roles = access.roles.names
+    for name in names:
+        if name in roles:
+            return Principal(name, roles[name], (name,), expires_ms)
+    shown = '" or "'.join(names).encode(errors="replace").decode()
+    detail = f'there is no role "{shown}" for this client; create it, or send another access token'
+    raise NotYetKnown("access_token_invalid", detail, headers=_CHALLENGE)
+
+
+def rights_of(access: Access, roles: Iterable[str]) -> Iterator[str]:
+    """Return the rights of roles; unknown roles have none."""
+    for role in roles:
+        yield from access.roles.names.get(role, BUILT_IN_ROLES.get(role, ()))
+
+
+def root_token(secret: bytes) -> str:
+    """Return the token that may do everything, derived from the secret of a cluster."""
+    return f"ct_{ROOT_ID}_{hmac.digest(secret, _ROOT_LABEL, 'sha256').hex()}"

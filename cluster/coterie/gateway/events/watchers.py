@@ -1,0 +1,240 @@
+"""Watchers: streams of events from the node's event log.
+
+A watcher is a filter and a cursor, and has no queue. The hub examines each new log entry once, and
+wakes only the watchers with matching events, so idle watchers cost nothing. If the event log no longer
+has events that a watcher has not received, the watcher gets a `resync` message.
+
+A current watcher has received all matching events up to `Hub.seen`. Any other watcher has its own
+cursor, which may also be ahead of this node if the client comes from another one. Then it waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from coterie.gateway.events.matching import EntryEvents, Filter, SubscriberIndex, message
+from coterie.gateway.replies import Problem
+from coterie.machine.kernel.events import Event, EventLog
+from coterie.node.api import NodeApi
+
+NOTIFY_EVERY_S: Final = 0.005
+"""Minimum time between two examinations of new entries."""
+
+MATCHED_MAX: Final = 5_000
+"""Maximum number of new events to match centrally. If there are more, wake all watchers."""
+
+ENTRIES_KEPT: Final = 8
+EVENTS_KEPT_MAX: Final = 20_000
+"""Limits of the cache of new entries, which many watchers read at about the same time."""
+
+CUT_OFF_MS: Final = 3_000
+"""End streams if this node has not known a leader for this time: another node may have one."""
+
+CHUNK_EVENTS_MAX: Final = 2_000
+CHUNK_BYTES_MAX: Final = 64 * 1024
+RETRY_MS: Final = 1_000
+
+
+class Watcher:
+    """One stream of events.
+
+    Attributes:
+        cursor: it has received all events up to this position; unused while it is current.
+        is_current: it has received all events up to `Hub.seen`.
+        sent: last id that was sent.
+        woken: there may be new events.
+    """
+
+    __slots__ = ("_hub", "cursor", "filter", "is_current", "sent", "woken")
+
+    def __init__(self, hub: Hub, wanted: Filter, cursor: int) -> None:
+        self._hub = hub
+        self.filter = wanted
+        self.cursor = cursor
+        self.is_current = False
+        self.sent = cursor
+        self.woken = asyncio.Event()
+
+    def opening(self) -> bytes:
+        """Return the first message, with the position where the stream starts."""
+        data = {"after": self.cursor, "applied": self._hub.seen}
+        return message("open", data, self.cursor, retry_ms=RETRY_MS)
+
+    def heartbeat(self) -> bytes:
+        """Return a heartbeat. It has a new id if the position has changed without matching events."""
+        if self.is_current and self._hub.seen > self.sent:
+            self.sent = self._hub.seen
+            return b": still here\nid: %d\n\n" % self.sent
+        return b": still here\n\n"
+
+    def chunk(self) -> bytes:
+        """Return the next messages, up to a maximum size; empty if there are none."""
+        hub = self._hub
+        history = hub.history
+        parts: list[bytes] = []
+        size = looked_at = 0
+        while not self.is_current:
+            if self.cursor >= hub.seen:
+                self.is_current = self.cursor == hub.seen
+                break
+            if self.cursor + 1 < history.first:
+                return b"".join((*parts, self._resync(history)))
+            for index, events in history.after(self.cursor):
+                if index > hub.seen:
+                    break
+                if size >= CHUNK_BYTES_MAX or looked_at >= CHUNK_EVENTS_MAX:
+                    # There are more events, so the result must not be empty.
+                    return b"".join(parts) or b":\n\n"
+                looked_at += len(events)
+                for part in hub.entry(index, events).messages(self.filter):
+                    parts.append(part)
+                    size += len(part)
+                    self.sent = index
+                self.cursor = index
+            self.cursor = hub.seen
+        return b"".join(parts)
+
+    def _resync(self, history: EventLog) -> bytes:
+        """Return the message that events are lost, and continue with new ones."""
+        lost_after, self.cursor = self.cursor, max(self._hub.seen, history.first - 1)
+        self.sent = self.cursor
+        data = {"lost_after": lost_after, "from": self.cursor}
+        return message("resync", data, self.cursor)
+
+
+class Hub:
+    """All watchers of one node.
+
+    Attributes:
+        seen: position of the last entry that was examined.
+        is_closing: refuse new watchers, and end the streams.
+        refused, cut: number of watchers that were refused, or were too slow.
+    """
+
+    def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, *, most: int) -> None:
+        self._node = node
+        self._loop = loop
+        self._most = most
+        self._watchers: SubscriberIndex[Watcher] = SubscriberIndex()
+        self._entries: deque[EntryEvents] = deque(maxlen=ENTRIES_KEPT)
+        self._unsubscribe = node.on_applied(self._on_applied)
+        self._timer: asyncio.TimerHandle | None = None
+        self._notified_at = float("-inf")
+        self.seen = node.machine.index
+        self.is_closing = False
+        self.refused = 0
+        self.cut = 0
+
+    def __len__(self) -> int:
+        return len(self._watchers)
+
+    @property
+    def history(self) -> EventLog:
+        """Event log of the node. It is replaced when the node loads a snapshot."""
+        return self._node.machine.history
+
+    def enter(self, wanted: Filter, after: int | None) -> Watcher:
+        """Add a watcher. Call `leave` when it ends.
+
+        Args:
+            after: start after this position; None: now.
+
+        Raises:
+            Problem: `overloaded` or `shutting_down`.
+        """
+        if self.is_closing:
+            raise Problem("shutting_down", "this node is shutting down; watch another one")
+        if len(self) >= self._most:
+            self.refused += 1
+            raise Problem(
+                "overloaded",
+                f"this node has {self._most} watchers; try another one, or again in a moment",
+            )
+        self._look()
+        watcher = Watcher(self, wanted, self.seen if after is None else after)
+        self._watchers.enter(watcher, wanted)
+        return watcher
+
+    def leave(self, watcher: Watcher) -> None:
+        """Remove a watcher."""
+        self._watchers.leave(watcher)
+        if not self._watchers:
+            self._entries.clear()
+
+    def entry(self, index: int, events: Sequence[Event]) -> EntryEvents:
+        """Return the events of an entry, from the cache if it is new."""
+        for entry in self._entries:
+            if entry.events is events:
+                return entry
+        entry = EntryEvents(index, events)
+        kept = self._entries
+        if not kept or index > kept[-1].index:
+            kept.append(entry)
+            while len(kept) > 1 and sum(len(one.events) for one in kept) > EVENTS_KEPT_MAX:
+                kept.popleft()
+        return entry
+
+    def close(self) -> None:
+        """End all streams."""
+        self.is_closing = True
+        self._unsubscribe()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._wake_all()
+
+    def _on_applied(self) -> None:
+        """Schedule an examination of new entries, if there are watchers."""
+        if not self._watchers:
+            return
+        if self._timer is None and not self.is_closing:
+            delay = self._notified_at + NOTIFY_EVERY_S - self._loop.time()
+            self._timer = self._loop.call_later(max(0.0, delay), self._notify)
+
+    def _notify(self) -> None:
+        self._timer = None
+        self._notified_at = self._loop.time()
+        self._look()
+
+    def _look(self) -> None:
+        """Examine new entries, and wake the watchers with matching events."""
+        machine, before = self._node.machine, self.seen
+        if machine.index <= before:
+            return
+        self.seen = machine.index
+        if not self._watchers:
+            return
+        concerned: dict[Watcher, None] = {}
+        if before + 1 < machine.history.first:
+            concerned.update(dict.fromkeys(self._watchers))
+        else:
+            concerned.update(dict.fromkeys(self._concerned(machine.history, before)))
+        for watcher in concerned:
+            if watcher.is_current:
+                watcher.is_current, watcher.cursor = False, before
+            watcher.woken.set()
+        for watcher in self._watchers:
+            # Watchers that are ahead wait until this node reaches their position.
+            if not watcher.is_current and watcher.cursor <= self.seen:
+                watcher.woken.set()
+
+    def _concerned(self, history: EventLog, before: int) -> Iterator[Watcher]:
+        left = MATCHED_MAX
+        for index, events in history.after(before):
+            left -= len(events)
+            if left < 0:
+                yield from self._watchers
+                return
+            yield from self._watchers.concerned(self.entry(index, events))
+
+    def _wake_all(self) -> None:
+        for watcher in self._watchers:
+            watcher.woken.set()
+
+
+GOODBYE: Final = message("bye", {"why": "this node is leaving"}, None, retry_ms=RETRY_MS)
+NEW_RIGHTS: Final = message("bye", {"why": "your rights have changed"}, None, retry_ms=RETRY_MS)
+CUT_OFF: Final = message("bye", {"why": "this node has no leader"}, None, retry_ms=RETRY_MS)

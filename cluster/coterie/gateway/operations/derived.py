@@ -1,0 +1,143 @@
+"""Routes derived from the operations in `api/`.
+
+The fields of a request are those of its command, so most operations need no code of their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from keyword import iskeyword
+from types import NoneType, UnionType
+from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from coterie.api.schema.base import Command, Outcome
+from coterie.api.schema.fields import Name, SessionId
+from coterie.api.schema.operations import Operation
+from coterie.gateway.operations.parsing import (
+    ParsedRequest,
+    check_id,
+    check_name,
+    check_session,
+    length_ms,
+    wait_ms,
+)
+from coterie.gateway.operations.route import Read, Route, View, Write
+from coterie.gateway.replies.derived import response_type, struct_of
+
+Make: TypeAlias = Callable[[ParsedRequest], Command]
+
+
+def routes(
+    tag: str,
+    operations: Iterable[Operation],
+    views: Mapping[str, View],
+    makers: Mapping[str, Make | None] | None = None,
+    more: Mapping[str, Mapping[str, Any]] | None = None,
+) -> tuple[Route, ...]:
+    """Return the routes of operations, in their order.
+
+    Args:
+        tag: heading in the OpenAPI document.
+        views: by method and path, for the operations that read.
+        makers: of commands that cannot be derived from the request.
+        more: attributes of a route that its operation does not have, such as `seal`.
+    """
+    made = {
+        operation.call: _read(tag, operation, views[operation.call])
+        if operation.command is None
+        else _write(tag, operation, (makers or {}).get(operation.call))
+        for operation in operations
+    }
+    made |= {call: replace(made[call], **values) for call, values in (more or {}).items()}
+    return tuple(made.values())
+
+
+def _read(tag: str, operation: Operation, view: View) -> Read:
+    answer, convert = response_type(operation.response)
+    if convert is None:
+        return Read(**_shared(tag, operation), answer=answer, view=view)
+    return Read(
+        **_shared(tag, operation),
+        answer=answer,
+        view=lambda context, request: convert(view(context, request)),
+    )
+
+
+def _write(tag: str, operation: Operation, make: Make | None) -> Write:
+    command, outcome = operation.command, operation.response
+    assert command is not None
+    assert outcome is not None
+    assert issubclass(outcome, Outcome)
+    make = command_maker(command, operation.path) if make is None else make
+    status, *also = outcome.http_statuses
+    answer = None if status == 204 else struct_of(outcome)
+    return Write(
+        **_shared(tag, operation), answer=answer, status=status, also=tuple(also), command=make
+    )
+
+
+def _shared(tag: str, operation: Operation) -> dict[str, Any]:
+    names = ("method", "path", "summary", "codes", "body", "query", "body_bytes_max")
+    return {"tag": tag} | {name: getattr(operation, name) for name in names}
+
+
+def command_maker(command: type[Command], path: str) -> Make:
+    """Return the function that makes a command of a request.
+
+    It is compiled from the expression that one would write by hand, such as
+
+        AcquireLock(check_session(request.body.session, "session"), check_name(request.path["name"], "name"), …)
+
+    because every request runs it.
+    """
+    hints = get_type_hints(command, include_extras=True)
+    fields = msgspec.structs.fields(command)
+    public = [field for field in fields if field.name not in command.internal]
+    assert fields[: len(public)] == tuple(public), "internal fields come last"
+    values = [_value_of(field, hints[field.name], f"{{{field.name}}}" in path) for field in public]
+    defaults = {f"default_{field.name}": field.default for field in public}
+    make: Make = eval(  # noqa: S307 - consists of names in `api/`
+        f"lambda request: command({', '.join(values)})", {**_CHECKS, **defaults, "command": command}
+    )
+    make.__annotations__["return"] = command
+    return make
+
+
+def _value_of(field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool) -> str:
+    """Return the expression for the value of one field."""
+    name = field.name
+    if name == "wait_ms":
+        return "wait_ms(request)"
+    if get_origin(kind) in {Union, UnionType}:
+        kind = next(one for one in get_args(kind) if one is not NoneType)
+    if is_in_path:
+        check = "check_id" if kind.__origin__ is int else _check_of(kind)
+        return f'{check}(request.path["{name}"], "{name}")'
+    member = name.removesuffix("_ms")
+    value = f"request.body.{member}"
+    if iskeyword(member):
+        value = f'getattr(request.body, "{member}")'
+    if member != name:
+        least_ms, most_ms = kind.__metadata__[0].extra["http_ms"]
+        checked = f'length_ms({value}, "{member}", {least_ms}, {most_ms})'
+    elif check := _check_of(kind):
+        checked = f'{check}({value}, "{member}")'
+    else:
+        return value
+    return checked if field.required else f"default_{name} if {value} is None else {checked}"
+
+
+def _check_of(kind: Any) -> str:
+    """Return the check of a text; empty if its type is enough."""
+    if kind == SessionId:
+        return "check_session"
+    # A name may have a description of its own.
+    return "check_name" if get_args(Name)[1] in get_args(kind) else ""
+
+
+_CHECKS = {
+    check.__name__: check for check in (check_id, check_name, check_session, length_ms, wait_ms)
+}

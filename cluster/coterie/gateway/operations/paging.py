@@ -1,0 +1,73 @@
+"""Pages of long lists.
+
+An object can be large, such as a lock with ten thousand waiters, and a page is created without
+yielding to the event loop. A page therefore ends early if its objects are large.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from coterie.machine.kernel.names import Sorted, with_prefix
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+WEIGHT_MAX = 20_000
+"""Maximum weight of a page; takes about ten milliseconds."""
+
+STEPS_MAX = 5_000
+"""Maximum number of objects and sessions that a search checks for one page; takes about as long."""
+
+
+def prefixes_of(query: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the requested prefix, or those parts of it that the client may read, in order."""
+    return query.get("prefixes") or (query["prefix"],)
+
+
+def requested(names: Sorted, query: Mapping[str, Any]) -> Iterator[str]:
+    """Iterate over the names that the query parameters `prefix` and `after` select."""
+    for prefix in prefixes_of(query):
+        yield from with_prefix(names, prefix, query["after"])
+
+
+def scan(
+    candidates: Iterable[tuple[str, int, S | None]],
+    view: Callable[[S], T],
+    *,
+    limit: int,
+    weight: Callable[[T], int],
+) -> tuple[list[T], str | None]:
+    """Return a page of search results, and the key after which the search continues, if it does.
+
+    The page also ends after STEPS_MAX, even if it is empty.
+
+    Args:
+        candidates: in order, each with its key, the steps that its check took, and the object if it matches.
+        view: returns the row of an object.
+        limit: maximum number of rows.
+        weight: returns the number of entries in a row.
+    """
+    rows: list[T] = []
+    last, steps_left, weight_left = None, STEPS_MAX, WEIGHT_MAX
+    for key, steps, match in candidates:
+        if steps_left <= 0:
+            return rows, last
+        if match is not None:
+            if len(rows) == limit:
+                return rows, last
+            row = view(match)
+            weight_left -= weight(row)
+            if rows and weight_left < 0:
+                return rows, last
+            rows.append(row)
+        last, steps_left = key, steps_left - steps
+    return rows, None
+
+
+def page(
+    rows: Iterable[tuple[str, T]], limit: int, weight: Callable[[T], int] = lambda _: 1
+) -> tuple[list[T], str | None]:
+    """Like `scan`, for rows with their keys that are all wanted."""
+    return scan(((key, 0, row) for key, row in rows), lambda row: row, limit=limit, weight=weight)

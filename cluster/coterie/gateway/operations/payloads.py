@@ -1,0 +1,62 @@
+"""Payloads: data of clients, as text, bytes or JSON.
+
+In JSON, a string is text, and bytes are `{"base64": "…"}`. CBOR has both types, and also accepts the
+base64 form. A payload is returned as it was sent: text, bytes, or the same JSON value. The state
+machine stores bytes; clients of other protocols get JSON as text.
+
+Standard: RFC 4648, section 4 (base64 with padding).
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+
+from coterie.gateway.operations.parsing import bad_request, json_text
+from coterie.gateway.replies import Problem
+
+
+def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool | None]:
+    """Return the bytes of a payload, and whether it is text; None: it is JSON.
+
+    Args:
+        payload: as decoded from the request.
+        field: name in error messages.
+        bytes_max: maximum size of the bytes, not of their encoding.
+
+    Raises:
+        Problem: `bad_request` if the payload is null or invalid, `too_large` if it is too large.
+    """
+    is_text: bool | None
+    if isinstance(payload, str):
+        try:
+            data, is_text = payload.encode(), True
+        except UnicodeEncodeError:
+            raise bad_request(field, "is not UTF-8") from None
+    elif isinstance(payload, bytes):
+        data, is_text = payload, False
+    elif isinstance(payload, dict) and payload.keys() == {"base64"}:
+        data, is_text = _from_base64(payload["base64"], field), False
+    elif payload is None:
+        raise bad_request(field, "is null; expected text, another JSON value, or bytes as base64")
+    else:
+        data, is_text = json_text(payload, field), None
+    if len(data) > bytes_max:
+        raise Problem("too_large", f"{field} has {len(data)} bytes; at most {bytes_max}")
+    return data, is_text
+
+
+def to_optional_bytes(
+    payload: object, field: str, bytes_max: int
+) -> tuple[bytes | None, bool | None]:
+    """Like `to_bytes`, but return None for null."""
+    return (None, False) if payload is None else to_bytes(payload, field, bytes_max)
+
+
+def _from_base64(text: object, field: str) -> bytes:
+    if not isinstance(text, str):
+        raise bad_request(f"{field}.base64", "is not text")
+    try:
+        return base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError) as error:
+        raise bad_request(f"{field}.base64", f"is not base64 with padding ({error})") from None

@@ -1,0 +1,221 @@
+"""Routes: method, path, parameters and responses of each operation.
+
+The server (`server.py`) and the OpenAPI document (`openapi.py`) are both made from them, and therefore
+always agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import TypeAlias
+
+import msgspec
+
+from coterie.api.schema.base import Command
+from coterie.api.schema.operations import BODY_BYTES_MAX, CONSISTENCY, Body, Nothing, Query
+from coterie.gateway.auth.passes import Passes
+from coterie.gateway.events.matching import Filter
+from coterie.gateway.operations.operation_ids import operation_id
+from coterie.gateway.operations.parsing import ParsedRequest, path_segment
+from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
+from coterie.machine.machine import Machine
+from coterie.node.api import NodeApi
+
+
+class Lane(IntEnum):
+    """The limit of requests in progress that applies to a request; see `admission.py`."""
+
+    ORDINARY = 0
+    WAIT = 1
+    KEEPALIVE = 2
+    FREE = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    """An operation of the HTTP API. The subclasses define how requests are processed.
+
+    Attributes:
+        method: HTTP method in capitals.
+        path: with names in braces; each matches one whole segment.
+        summary: one sentence for the documentation.
+        tag: group in the documentation.
+        body: Struct of the request body.
+        answer: Struct of the response body; None if it is empty or not JSON.
+        status: of a successful response.
+        also: further statuses of successful responses, with the same body.
+        codes: problem codes, except for those that all routes have.
+        query: query parameters.
+        lane: the limit of requests in progress that applies.
+        body_bytes_max: maximum length of the request body.
+        ignores_query: accept unknown query parameters, which some monitoring tools send.
+        is_open: it needs no access token.
+    """
+
+    method: str
+    path: str
+    summary: str
+    tag: str
+    body: type[Body] = Nothing
+    answer: type[msgspec.Struct] | None = None
+    status: int = 200
+    also: tuple[int, ...] = ()
+    codes: tuple[str, ...] = ()
+    query: tuple[Query, ...] = ()
+    lane: Lane = Lane.ORDINARY
+    body_bytes_max: int = BODY_BYTES_MAX
+    ignores_query: bool = False
+    is_open: bool = False
+
+    @property
+    def is_audited(self) -> bool:
+        """Whether its requests are in the audit log: all that change something, except keepalives."""
+        return self.lane is not Lane.KEEPALIVE and (
+            isinstance(self, Write | Backup) or (isinstance(self, Local) and self.method != "GET")
+        )
+
+    @property
+    def operation(self) -> str:
+        """Operation id, such as `acquireLock`."""
+        return operation_id(self.method, self.path)
+
+    @property
+    def all_codes(self) -> tuple[str, ...]:
+        """All problem codes of this route."""
+        return (*COMMON_CODES, *self.codes)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Write(Route):
+    """A replicated command. Requests may have an Idempotency-Key.
+
+    Attributes:
+        command: returns the command of a request; equal requests have equal commands.
+        seal: adds random values, such as the nonce of a session, which ends with the mark of the principal.
+            It runs after the fingerprint for the Idempotency-Key was computed.
+        issue: signs the pass in a successful response.
+    """
+
+    command: Callable[[ParsedRequest], Command]
+    seal: Callable[[Command, str], Command] | None = None
+    issue: Callable[[Response, Passes], Response] | None = None
+
+    @property
+    def all_codes(self) -> tuple[str, ...]:
+        return (
+            *COMMON_CODES,
+            *CLUSTER_CODES,
+            "idempotency_key_reused",
+            "memory_full",
+            "disk_full",
+            *self.codes,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ReadContext:
+    """Local state, estimated cluster time, and signing keys, for views."""
+
+    machine: Machine
+    now_ms: int
+    passes: Passes
+
+
+View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Read(Route):
+    """A read of the state, linearizable unless the client requests `consistency=stale`.
+
+    Attributes:
+        view: returns the response body from the local state; it must not block.
+        wants_pass: the header Authorization must contain a pass.
+    """
+
+    view: View
+    wants_pass: bool = False
+
+    @property
+    def all_codes(self) -> tuple[str, ...]:
+        codes = ("pass_missing", "pass_invalid") if self.wants_pass else ()
+        return (*COMMON_CODES, *CLUSTER_CODES, *self.codes, *codes)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Local(Route):
+    """A request that needs no command and no view of the replicated state.
+
+    Attributes:
+        act: returns the response.
+    """
+
+    act: Callable[[NodeApi, ParsedRequest], Awaitable[Response]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stream(Route):
+    """A stream of events. Its start is linearizable unless the client requests `consistency=stale`.
+
+    Attributes:
+        wanted: returns the filter of a request.
+        position: returns the start position, given the request and its Last-Event-ID.
+    """
+
+    wanted: Callable[[ParsedRequest], Filter]
+    position: Callable[[ParsedRequest, str | None], int | None]
+
+    @property
+    def all_codes(self) -> tuple[str, ...]:
+        return (*COMMON_CODES, *CLUSTER_CODES, "shutting_down", *self.codes)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backup(Route):
+    """The whole state as a file. It includes every write that was acknowledged before the request."""
+
+    @property
+    def all_codes(self) -> tuple[str, ...]:
+        return (*COMMON_CODES, *CLUSTER_CODES, *self.codes)
+
+
+def read_query(*query: Query) -> tuple[Query, ...]:
+    """Return the given parameters and `consistency`, which all reads have."""
+    return (*query, CONSISTENCY)
+
+
+class PathReader:
+    """Extracts the names from the paths of a route.
+
+    It decodes strictly, unlike the router. Otherwise, two different paths could have the same name.
+    """
+
+    __slots__ = ("_places",)
+
+    def __init__(self, path: str):
+        self._places = [
+            (index, segment[1:-1])
+            for index, segment in enumerate(path.split("/"))
+            if segment.startswith("{")
+        ]
+
+    def read(self, raw_path: str) -> Mapping[str, str]:
+        """Return the decoded names.
+
+        Args:
+            raw_path: path of the request line without its query, still percent-encoded.
+
+        Raises:
+            Problem: a segment is not percent-encoded UTF-8.
+        """
+        if not self._places:
+            return _NO_NAMES
+        segments = raw_path.split("/")
+        if "%" not in raw_path and raw_path.isascii():
+            return {field: segments[index] for index, field in self._places}
+        return {field: path_segment(segments[index], field) for index, field in self._places}
+
+
+_NO_NAMES: Mapping[str, str] = {}

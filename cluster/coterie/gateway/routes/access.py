@@ -1,0 +1,80 @@
+"""The routes of roles, tokens and quotas."""
+
+from __future__ import annotations
+
+from coterie.api.access import (
+    JOB_BYTES,
+    OPERATIONS,
+    PrincipalView,
+    QuotaPage,
+    RolePage,
+    SetQuota,
+    SetRole,
+    TokenPage,
+)
+from coterie.api.primitives import COLLECTIONS
+from coterie.api.schema.base import Command
+from coterie.gateway.auth.access import (
+    _token_of,
+)
+from coterie.gateway.auth.principals import KINDS
+from coterie.gateway.operations.derived import routes
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
+from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.views import page_of
+
+# The routes.
+
+
+def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
+    """Return the principal of the request."""
+    principal = request.principal
+    return PrincipalView(principal.name, principal.roles, principal.rights)
+
+
+def _set_quota(request: ParsedRequest) -> SetQuota:
+    objects = check_name(request.path["objects"], "objects")
+    collection, slash, _ = objects.partition("/")
+    known = ("*", *(one for kind, one in COLLECTIONS.items() if kind != "session"), JOB_BYTES)
+    if not slash or collection not in known:
+        raise bad_request(
+            "objects",
+            f'"{objects}" are unknown; expected KIND/PREFIX such as rooms/team-a/, where KIND is one '
+            f"of: {', '.join(known)}",
+        )
+    return SetQuota(objects, request.body.limit)
+
+
+def _set_role(request: ParsedRequest) -> SetRole:
+    rights = request.body.rights
+    for at, right in enumerate(rights):
+        check_name(right, f"rights[{at}]")
+        kind = right.partition(" ")[2].partition("/")[0]
+        if kind not in (*KINDS, "*"):
+            raise bad_request(
+                f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
+            )
+    return SetRole(check_name(request.path["role"], "role"), rights)
+
+
+def _set_token(request: ParsedRequest) -> Command:
+    for at, role in enumerate(request.body.roles):
+        check_name(role, f"roles[{at}]")
+    return _token_of(request)
+
+
+ROUTES = routes(
+    "access",
+    OPERATIONS,
+    {
+        "GET /v1/roles": page_of("access.roles", RolePage),
+        "GET /v1/tokens": page_of("access.tokens", TokenPage),
+        "GET /v1/quotas": page_of("access.quotas", QuotaPage),
+        "GET /v1/whoami": whoami,
+    },
+    makers={
+        "PUT /v1/quotas/{objects}": _set_quota,
+        "PUT /v1/roles/{role}": _set_role,
+        "PUT /v1/tokens/{id}": _set_token,
+    },
+)

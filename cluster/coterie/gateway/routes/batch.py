@@ -1,0 +1,244 @@
+"""Batches over HTTP: several commands in one log entry.
+
+A command is `{"call": "POST /v1/locks/orders/acquire", "session": …}`: method and path of a request,
+and the fields of its body. The fields can also be grouped under `body`, unless the body has a field
+with this name, as that of a job has. `call` can also be an operation id, such as
+`acquireLock`; then the names of the path are fields, too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Any, NamedTuple, cast, get_type_hints
+
+import msgspec
+
+from coterie.api import limits
+from coterie.api.batch import ANSWER_BYTES_MAX, SINGLE_COMMANDS, Batch
+from coterie.api.rooms import RoomJoined
+from coterie.api.schema.base import Command
+from coterie.api.schema.operations import BODY_BYTES_LIMIT, Body
+from coterie.gateway.auth.passes import Passes
+from coterie.gateway.operations.operation_ids import former_id
+from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, QueryReader, bad_request
+from coterie.gateway.operations.route import PathReader, Route, Write
+from coterie.gateway.operations.router import Router
+from coterie.gateway.replies import Problem, Response
+from coterie.gateway.replies.batch import BatchDone, BatchResult
+from coterie.gateway.replies.derived import struct_of
+from coterie.gateway.routes.rooms import with_pass
+from coterie.machine.machine import Machine
+
+CallFields = Annotated[
+    dict[str, Any],
+    msgspec.Meta(
+        description="`call`: method and path, or operation id; further members: fields of its body",
+        extra_json_schema={
+            "required": ["call"],
+            "properties": {"call": {"type": "string"}},
+            "examples": [
+                {"call": "POST /v1/locks/orders/acquire", "session": "1-ab", "mode": "shared"}
+            ],
+        },
+    ),
+]
+
+
+class BatchBody(Body, frozen=True):
+    """Execute several commands in one step. `atomic`: all of them or none."""
+
+    commands: Annotated[
+        list[CallFields],
+        msgspec.Meta(min_length=1, max_length=limits.COMMANDS_PER_BATCH_MAX),
+    ]
+    atomic: bool = False
+
+
+class _Call(NamedTuple):
+    """A route, and the parsers for its requests in a batch."""
+
+    route: Write
+    operation: str
+    path: PathReader
+    names: tuple[str, ...]
+    body: BodyReader
+    fields: frozenset[str]
+    query: QueryReader
+    queries: frozenset[str]
+
+
+class _Calls:
+    """All operations that change something."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        self._by_operation: dict[str, _Call] = {}
+        self._seals: dict[type[Command], Any] = {}
+        atomic = Machine().checks
+        self._atomic: dict[type[Command], str] = {}
+        for route in routes:
+            if not isinstance(route, Write):
+                continue
+            kind = get_type_hints(route.command)["return"]
+            call = _Call(
+                route,
+                route.operation,
+                PathReader(route.path),
+                tuple(re.findall(r"{(\w+)}", route.path)),
+                BodyReader(route.body),
+                frozenset(route.body.__struct_encode_fields__),
+                QueryReader(route.query),
+                frozenset(query.name for query in route.query),
+            )
+            self._by_operation[call.operation] = call
+            if route.seal is not None:
+                self._seals[kind] = route.seal
+            if kind in atomic:
+                self._atomic[kind] = f"{route.method} {route.path}"
+        calls = self._by_operation.values()
+        self._router = Router((call.route.method, call.route.path, call) for call in calls)
+        self._by_operation |= {
+            former_id(call.route.method, call.route.path): call for call in calls
+        }
+
+    def command(self, batch: ParsedRequest) -> Batch:
+        """Return the command of a batch."""
+        body: BatchBody = batch.body
+        commands = []
+        size = 0
+        for at, fields in enumerate(body.commands):
+            command = self._command(at, dict(fields))
+            if type(command) not in SINGLE_COMMANDS:
+                raise bad_request(
+                    f"commands[{at}].call", "is not allowed in a batch; send it alone"
+                )
+            if body.atomic and type(command) not in self._atomic:
+                allowed = ", ".join(sorted(self._atomic.values()))
+                raise bad_request(
+                    f"commands[{at}].call",
+                    f"is not allowed in an atomic batch; expected one of: {allowed}",
+                )
+            if getattr(command, "wait_ms", 0) > 0:
+                raise bad_request(
+                    f"commands[{at}].wait",
+                    "is not allowed in a batch, which never waits; leave it out",
+                )
+            answer_bytes = ANSWER_BYTES_MAX.get(type(command), 0)
+            size += answer_bytes
+            if size > limits.BATCH_ANSWER_BYTES_MAX:
+                most = limits.BATCH_ANSWER_BYTES_MAX // answer_bytes
+                raise bad_request(
+                    f"commands[{at}].call",
+                    f"may have a large response; a batch may have at most {most} of these commands",
+                )
+            commands.append(command)
+        return Batch(tuple(commands), body.atomic)
+
+    def seal(self, command: Command, mark: str) -> Command:
+        """Add the random parts of commands, such as the nonce of a session."""
+        batch = cast(Batch, command)
+        sealed = tuple(
+            single if (seal := self._seals.get(type(single))) is None else seal(single, mark)
+            for single in batch.commands
+        )
+        return msgspec.structs.replace(batch, commands=sealed)
+
+    def _command(self, at: int, fields: dict[str, Any]) -> Command:
+        where = f"commands[{at}]"
+        spelled = fields.pop("call", None)
+        if not isinstance(spelled, str):
+            raise bad_request(
+                f"{where}.call",
+                "is missing, and required; write method and path, as in POST /v1/locks/orders/acquire",
+            )
+        try:
+            call, request = self._parse(spelled, fields)
+            return call.route.command(request)
+        except Problem as problem:
+            if problem.code != "bad_request":
+                raise
+            field = str(problem.reason["field"])
+            detail = problem.detail.removeprefix(f"{field}: ")
+            raise bad_request(f"{where}.{field}", detail) from None
+
+    def _parse(self, spelled: str, fields: dict[str, Any]) -> tuple[_Call, ParsedRequest]:
+        method, space, target = spelled.partition(" ")
+        raw_path, _, raw_query = target.partition("?")
+        if space:
+            call = self._router.find(raw_path).get(method.upper())
+        else:
+            call = self._by_operation.get(spelled)
+        if call is None:
+            raise _no_call(spelled)
+        if space:
+            path = call.path.read(raw_path)
+        else:
+            path = {name: _text(fields, name) for name in call.names}
+        query = dict(call.query.read(raw_query))
+        for name in [name for name in fields if name in call.queries - call.fields]:
+            query[name] = call.query.parse(name, _text(fields, name))
+        return call, ParsedRequest(path, call.body.convert(_body(call, fields)), query)
+
+
+def routes(others: Iterable[Route]) -> tuple[Route, ...]:
+    """Return the route of batches.
+
+    Args:
+        others: the other routes, whose operations can be commands of a batch.
+    """
+    calls = _Calls(others)
+    return (
+        Write(
+            method="POST",
+            path="/v1/batch",
+            summary="Run several commands in one step, optionally all or none.",
+            tag="batch",
+            body=BatchBody,
+            answer=BatchDone,
+            codes=("batch_refused",),
+            body_bytes_max=BODY_BYTES_LIMIT,
+            command=calls.command,
+            seal=calls.seal,
+            issue=_with_passes,
+        ),
+    )
+
+
+def _with_passes(answer: Response, passes: Passes) -> Response:
+    """Sign the passes of waiting rooms."""
+    done = cast(BatchDone, answer.body)
+    answers = [
+        BatchResult(result.status, with_pass(Response(result.status, result.body), passes).body)
+        if isinstance(result.body, struct_of(RoomJoined))
+        else result
+        for result in done.answers
+    ]
+    return msgspec.structs.replace(answer, body=BatchDone(answers))
+
+
+def _body(call: _Call, fields: dict[str, Any]) -> Mapping[str, Any]:
+    """Return the fields of the body, which may be grouped under `body`."""
+    body = fields.get("body")
+    if "body" in call.fields or not isinstance(body, dict):
+        return fields
+    if len(fields) > 1:
+        other = next(name for name in fields if name != "body")
+        raise bad_request(other[:80], "is not under `body`; put all fields there, or none")
+    return body
+
+
+def _text(fields: dict[str, Any], name: str) -> str:
+    value = fields.pop(name, None)
+    if isinstance(value, str):
+        return value
+    if isinstance(value, int) and not isinstance(value, bool):
+        return str(value)
+    raise bad_request(name, "is missing, and required" if value is None else "is not text")
+
+
+def _no_call(spelled: str) -> Problem:
+    return bad_request(
+        "call",
+        f'"{spelled[:200]}" is not an operation that changes something; write method and path, as in '
+        "POST /v1/locks/orders/acquire, or an operationId of /openapi.json",
+    )

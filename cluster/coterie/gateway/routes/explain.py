@@ -1,0 +1,324 @@
+"""Explanations over HTTP: which sessions block a session, since when, and what would help."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from coterie.api.fifos import NotYourTurn
+from coterie.api.limits import NAME_BYTES_MAX
+from coterie.api.locks import AcquireLock, LockHeld, LocksHeld
+from coterie.api.primitives import BLOCKED_BY_ALL, COLLECTIONS
+from coterie.api.schema.base import Refusal, SessionExpired, SessionNotFound
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import SESSION_ID_SCHEMA, TEXT_PATTERN, Ms, Token
+from coterie.api.schema.operations import Query
+from coterie.api.semaphores import SemaphoreFull
+from coterie.api.tickets import NoTicketFree
+from coterie.gateway.auth.principals import KIND_OF, Principal
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_session
+from coterie.gateway.operations.route import Read, ReadContext, Route, read_query
+from coterie.gateway.replies import Problem
+from coterie.gateway.replies.derived import problem_of
+from coterie.machine.explain import (
+    Edge,
+    Obstacle,
+    WaitCycle,
+    WantedObject,
+    deadlocks,
+    explain,
+    want_of,
+)
+from coterie.machine.kernel.events import path_of, thing_at
+
+PATH_LENGTH_MAX: Final = NAME_BYTES_MAX + 20
+_IN_THE_WAY: Final = (LockHeld, LocksHeld, SemaphoreFull, NoTicketFree, NotYourTurn)
+"""Refusals because of holders and waiters."""
+
+
+class BlockerView(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A holder, or a waiter that is ahead. `session` is null for clients without a session.
+
+    `since_ms_ago`: time since its grant, or since it waits. `session_expires_in_ms`: time until its
+    session expires unless it is renewed. `note`: what a holder holds it for.
+    """
+
+    session: str | None
+    token: Token | None
+    position: int | None
+    since_ms_ago: Ms
+    session_expires_in_ms: Ms | None
+    note: str | None = None
+
+
+class ExplainedWait(msgspec.Struct, frozen=True):
+    """An object that the session wants, and what blocks it.
+
+    `holds`: the session already holds it, or a part of it. `granted_when`: `now` if a request would be
+    granted; `all_gone` after all blockers have left; `some_gone` after some holders have left; `later`
+    if something else has to happen first (a job is put, a pause ends, a limit is raised); `never` if the
+    object does not exist. `advice` has the details.
+    `free_in_ms`: time until all holders have expired if none of their sessions is renewed; null if this
+    is unknown.
+    """
+
+    want: str
+    kind: str
+    name: str
+    waits: bool
+    holds: bool
+    position: int
+    waited_ms: Ms | None
+    wait_ends_in_ms: Ms | None
+    holders: list[BlockerView]
+    ahead: list[BlockerView]
+    shown_all: bool
+    granted_when: str
+    free_in_ms: Ms | None
+    advice: str
+
+
+class DeadlockStep(msgspec.Struct, frozen=True):
+    """`session` waits for `want`, and `blocked_by` holds it or waits ahead.
+
+    The name in `want` is … if the client may not read it.
+    """
+
+    session: str
+    want: str
+    blocked_by: str
+
+
+class Deadlock(msgspec.Struct, frozen=True):
+    """Sessions that wait for each other.
+
+    `likely`: all sessions that could release the objects are waiting. Only another thread of one of
+    them can still release something.
+    """
+
+    likely: bool
+    sessions: list[str]
+    circle: list[DeadlockStep]
+    advice: str
+
+
+class Explained(msgspec.Struct, frozen=True):
+    """What the session waits for, or the requested object, and a deadlock if there is one.
+
+    `looked_at`: number of sessions examined for deadlocks; `complete`: no limit was reached.
+    """
+
+    session: str
+    wants: list[ExplainedWait]
+    deadlock: Deadlock | None
+    looked_at: int
+    complete: bool
+
+
+class Deadlocks(msgspec.Struct, frozen=True):
+    """Cycles of waiting sessions. `complete`: the search reached no limit."""
+
+    deadlocks: list[Deadlock]
+    complete: bool
+
+
+def show_deadlocks(context: ReadContext, request: ParsedRequest) -> Deadlocks:
+    """Return the deadlocks of all sessions."""
+    cycles, is_complete = deadlocks(context.machine.core)
+    return Deadlocks([_deadlock(cycle, request.principal) for cycle in cycles], is_complete)
+
+
+def advice_for(context: ReadContext, session_id: str, kind: str, name: str) -> str | None:
+    """Return the sentence that explains why a session waits for an object; None if it is ending."""
+    session = context.machine.sessions.get(session_id)
+    if session is None:
+        return None
+    want = want_of(context.machine.core, session, kind, name, context.now_ms)
+    return _wanted(want, session_id, context).advice
+
+
+def show(context: ReadContext, request: ParsedRequest) -> Explained:
+    """Return the explanation for a session."""
+    session = request.query["session"]
+    if session is None:
+        raise bad_request("session", "is missing, and required: the id of a session")
+    session = check_session(session)
+    found = explain(context.machine.core, session, context.now_ms, request.query["want"])
+    if found is None:
+        raise problem_of(context.machine.sessions.refusal(session))
+    return Explained(
+        session=session,
+        wants=[_wanted(want, session, context) for want in found.wants],
+        deadlock=None if found.circle is None else _deadlock(found.circle, request.principal),
+        looked_at=found.looked_at,
+        complete=found.is_complete,
+    )
+
+
+def _wanted(want: WantedObject, session: str, context: ReadContext) -> ExplainedWait:
+    shown = [_in_the_way(obstacle, context.now_ms) for obstacle in want.obstacles]
+    holders = [one for one in shown if one.position is None]
+    ahead = [one for one in shown if one.position is not None]
+    lacking = _lacking(want, context)
+    if want.refusal is None:
+        when = "now"
+    elif lacking is not None:
+        when = "later" if lacking.retryable else "never"
+    elif not shown:
+        # One of several locks may be free.
+        when = "now" if want.kind in BLOCKED_BY_ALL else "later"
+    elif want.kind in BLOCKED_BY_ALL or not holders:
+        when = "all_gone"
+    else:
+        when = "some_gone"
+    advice = _advice(want, holders, ahead, when) if lacking is None else lacking.detail
+    if want.kind == "lock" and shown and not want.waits:
+        sharing = AcquireLock(session, want.name, shared=True)
+        if context.machine.checks[AcquireLock].refusal(sharing) is None:
+            advice += "; a shared request is granted now"
+    return ExplainedWait(
+        want=path_of(want.kind, want.name),
+        kind=want.kind,
+        name=want.name,
+        waits=want.waits,
+        holds=want.holds,
+        position=want.position,
+        waited_ms=want.waited_ms,
+        wait_ends_in_ms=want.ends_in_ms,
+        holders=holders,
+        ahead=ahead,
+        shown_all=want.shown_all,
+        granted_when=when,
+        free_in_ms=want.free_in_ms if holders else None,
+        advice=advice,
+    )
+
+
+def _lacking(want: WantedObject, context: ReadContext) -> Problem | None:
+    """Return the refusal, unless it is because of holders and waiters."""
+    outcome, name = want.refusal, want.name
+    if want.kind == "tube":
+        tube = context.machine.jobs.views.tube(name, context.now_ms)
+        if tube is not None and tube.resumes_in_ms:
+            detail = f'tube "{name}" is paused for another {roughly(tube.resumes_in_ms)}'
+            return Problem("not_reserved", detail, retryable=True)
+    if isinstance(outcome, SemaphoreFull) and outcome.limit < outcome.units:
+        detail = f'semaphore "{name}" is closed until its limit is raised'
+        return Problem("semaphore_full", detail)
+    if not isinstance(outcome, Refusal) or isinstance(outcome, _IN_THE_WAY):
+        return None
+    return problem_of(outcome)
+
+
+def _in_the_way(obstacle: Obstacle, now_ms: int) -> BlockerView:
+    blocker = obstacle.blocker
+    return BlockerView(
+        session=blocker.session,
+        token=blocker.token,
+        position=blocker.position,
+        since_ms_ago=max(0, now_ms - blocker.since_ms),
+        session_expires_in_ms=obstacle.expires_in_ms,
+        note=blocker.note,
+    )
+
+
+def _advice(
+    want: WantedObject, holders: list[BlockerView], ahead: list[BlockerView], when: str
+) -> str:
+    """Return a sentence that says what would grant the object."""
+    thing = f'{want.kind} "{want.name}"'
+    if when == "later":
+        return f"nothing blocks {thing}; it is granted as soon as something is available"
+    if when == "now":
+        if want.waits:
+            return f"{thing} is free; it is granted together with the other locks"
+        if want.holds:
+            return f"the session holds {thing}"
+        return f"{thing} is available; request it"
+    parts = []
+    if holders:
+        first = holders[0]
+        who = "a client without a session" if first.session is None else f"session {first.session}"
+        verb = "release it or end" if when == "all_gone" else "release enough of it or end"
+        least = "" if want.shown_all or ahead else "at least "
+        others = f" and {least}{len(holders) - 1} more" if len(holders) > 1 else ""
+        parts.append(f"{who}{others} must {verb}")
+    before = len(ahead) if want.shown_all else want.position - 1
+    if before:
+        parts.append(f"{before} earlier waiter{'s' * (before > 1)} must be served or leave")
+    text = f"to get {thing}: {', and '.join(parts)}"
+    if want.free_in_ms is not None and holders:
+        text += (
+            f"; the holders expire in {roughly(want.free_in_ms)} unless their sessions are renewed"
+        )
+    return text
+
+
+def _deadlock(circle: WaitCycle, reader: Principal) -> Deadlock:
+    if circle.is_likely:
+        advice = (
+            "these sessions wait for each other: unless another thread of one of them releases "
+            "something, one must stop waiting or end; to avoid this, acquire all locks in one "
+            "POST /v1/locks/acquire"
+        )
+    else:
+        advice = "these sessions wait for each other, but others may still release the objects"
+    return Deadlock(
+        likely=circle.is_likely,
+        sessions=[edge.session for edge in circle.edges],
+        circle=[_step(edge, reader) for edge in circle.edges],
+        advice=advice,
+    )
+
+
+def _step(edge: Edge, reader: Principal) -> DeadlockStep:
+    name = edge.name if reader.may("read", KIND_OF[edge.kind], edge.name) else "…"
+    return DeadlockStep(edge.session, path_of(edge.kind, name), edge.blocked_by)
+
+
+def _parse_want(text: str) -> tuple[str, str]:
+    thing = thing_at(text)
+    if thing is None or thing[0] == "session":
+        wanted = ", ".join(f"/{name}/…" for kind, name in COLLECTIONS.items() if kind != "session")
+        raise ValueError(f'"{text[:80]}" is not the path of an object; use one of {wanted}')
+    if len(thing[1].encode()) > NAME_BYTES_MAX:
+        raise ValueError(f"has a name of more than {NAME_BYTES_MAX} bytes")
+    return thing
+
+
+SESSION: Final = Query("session", str, None, SESSION_ID_SCHEMA, "the session to explain", True)
+WANT: Final = Query(
+    "want",
+    _parse_want,
+    None,
+    {
+        "type": "string",
+        "maxLength": PATH_LENGTH_MAX,
+        "pattern": TEXT_PATTERN,
+        "examples": ["/locks/orders"],
+    },
+    "only this object, even if the session does not wait for it: /locks/…, /semaphores/…, …",
+)
+
+ROUTES: tuple[Route, ...] = (
+    Read(
+        method="GET",
+        path="/v1/explain",
+        summary="Explain why a session waits: the holders, the waiters ahead, and deadlocks.",
+        tag="explain",
+        answer=Explained,
+        codes=(SessionNotFound.code, SessionExpired.code),
+        query=read_query(SESSION, WANT),
+        view=show,
+    ),
+    Read(
+        method="GET",
+        path="/v1/deadlocks",
+        summary="List the sessions that wait for each other.",
+        tag="explain",
+        answer=Deadlocks,
+        query=read_query(),
+        view=show_deadlocks,
+    ),
+)

@@ -1,0 +1,124 @@
+"""FIFO queues over HTTP: requests that differ from their commands, and reads."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Any, Final
+
+from msgspec.structs import asdict, replace
+
+from coterie.api.fifos import (
+    OPERATIONS,
+    Create,
+    CreateFifo,
+    DeleteFifo,
+    FifoNotFound,
+    FifoPage,
+    FifoTicketView,
+    FifoView,
+    JoinFifo,
+    Take,
+    TurnNotFound,
+)
+from coterie.api.schema.base import Command
+from coterie.gateway.operations.derived import routes
+from coterie.gateway.operations.paging import page
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name, length_ms
+from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.views import name_in, page_of
+from coterie.gateway.replies.derived import problem_of
+
+ID_BYTES: Final = 16
+TIMEOUT_MS_MAX: Final = 366 * 86_400_000
+
+
+def create(request: ParsedRequest) -> CreateFifo:
+    """Return the command that creates a queue, with an empty name if the client sent none."""
+    body: Create = request.body
+    return CreateFifo(
+        fifo="" if body.name is None else check_name(body.name, "name"),
+        wait_timeout_ms=_timeout_ms(body.wait_timeout, "wait_timeout"),
+        accept_timeout_ms=_timeout_ms(body.accept_timeout, "accept_timeout"),
+        done_timeout_ms=_timeout_ms(body.done_timeout, "done_timeout"),
+        unused_destroy_timeout_ms=_timeout_ms(
+            body.unused_destroy_timeout, "unused_destroy_timeout"
+        ),
+        allow_overrides=body.allow_overrides,
+    )
+
+
+def with_name(command: Command, _mark: str) -> Command:
+    """Choose a random name for a queue without one."""
+    assert isinstance(command, CreateFifo)
+    return command if command.fifo else replace(command, fifo=secrets.token_hex(ID_BYTES))
+
+
+def delete(request: ParsedRequest) -> DeleteFifo:
+    """Return the command that deletes a queue."""
+    return DeleteFifo(name_in(request, "fifo"), request.query["force"])
+
+
+def take(request: ParsedRequest) -> JoinFifo:
+    """Return the command that takes a ticket, still without its id."""
+    body: Take = request.body
+    timeouts = {
+        f"{field}_ms": _timeout_ms(value, field)
+        for field, value in asdict(body).items()
+        if value is not None
+    }
+    return JoinFifo(name_in(request, "fifo"), "", **timeouts)  # type: ignore[arg-type]  # all are timeouts
+
+
+def with_ticket(command: Command, _mark: str) -> Command:
+    """Choose the random id of a ticket. Its owner needs nothing else to use it."""
+    return replace(command, ticket=secrets.token_hex(ID_BYTES))
+
+
+def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
+    """Return one ticket."""
+    fifo, ticket = name_in(request, "fifo"), name_in(request, "ticket")
+    fifos = context.machine.fifos
+    found = fifos.turn(fifo, ticket, context.now_ms)
+    if found is None:
+        is_there = fifos.view(fifo, context.now_ms) is not None
+        raise problem_of(TurnNotFound(fifo, ticket) if is_there else FifoNotFound(fifo))
+    return found
+
+
+def show(context: ReadContext, request: ParsedRequest) -> FifoView:
+    """Return one queue and a page of its tickets."""
+    name, fifos = name_in(request, "fifo"), context.machine.fifos
+    after = request.query["after"]
+    if after is not None and not (after.isascii() and after.isdigit() and len(after) < 20):
+        raise bad_request("after", "is not a valid position; use `next` of the previous page")
+    summary = fifos.view(name, context.now_ms)
+    if summary is None:
+        raise problem_of(FifoNotFound(name))
+    limit = request.query["limit"]
+    turns = fifos.turns(name, context.now_ms, after=int(after or 0), limit=limit + 1)
+    tickets, following = page(((str(number), turn) for number, turn in turns.items()), limit)
+    return FifoView(**asdict(summary), tickets=tickets, next=following)
+
+
+def _timeout_ms(value: Any, field: str) -> int:
+    return length_ms(value, field, 0, TIMEOUT_MS_MAX)
+
+
+ROUTES = routes(
+    "fifos",
+    OPERATIONS,
+    {
+        "GET /v1/fifos/{fifo}/tickets/{ticket}": show_ticket,
+        "GET /v1/fifos/{fifo}": show,
+        "GET /v1/fifos": page_of("fifos", FifoPage),
+    },
+    makers={
+        "POST /v1/fifos": create,
+        "DELETE /v1/fifos/{fifo}": delete,
+        "POST /v1/fifos/{fifo}/tickets": take,
+    },
+    more={
+        "POST /v1/fifos": {"seal": with_name},
+        "POST /v1/fifos/{fifo}/tickets": {"seal": with_ticket},
+    },
+)

@@ -1,0 +1,128 @@
+"""Health checks, metrics for Prometheus, and the documentation of the API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from coterie.gateway.openapi import document as openapi
+from coterie.gateway.openapi import page as docs
+from coterie.gateway.operations.parsing import ParsedRequest
+from coterie.gateway.operations.route import Lane, Local, Route
+from coterie.gateway.replies import Problem, Response
+from coterie.node.api import NodeApi
+from coterie.telemetry.metrics import Metrics
+
+
+class Liveness(msgspec.Struct, frozen=True):
+    """The process runs."""
+
+    live: bool = True
+
+
+class Readiness(msgspec.Struct, frozen=True):
+    """The node can serve requests."""
+
+    ready: bool = True
+
+
+async def live(_node: NodeApi, _request: ParsedRequest) -> Response:
+    """Respond while the event loop runs, even if the node cannot serve requests."""
+    return _LIVE
+
+
+async def ready(node: NodeApi, _request: ParsedRequest) -> Response:
+    """Return whether this node can serve requests.
+
+    Raises:
+        Problem: it cannot, with the reason.
+    """
+    status = node.status()
+    if status.ready:
+        return _READY
+    raise Problem("not_ready", status.why_not_ready or "the node is not ready yet")
+
+
+def routes(
+    metrics: Metrics, clock: Callable[[], float], others: tuple[Route, ...], version: str
+) -> tuple[Route, ...]:
+    """Return the routes of this module.
+
+    Args:
+        metrics: for `/metrics`.
+        clock: monotonic seconds, for the age of cached metrics.
+        others: all other routes, for the documentation.
+        version: of the product.
+    """
+
+    async def show_metrics(_node: NodeApi, _request: ParsedRequest) -> Response:
+        return Response(200, raw=(metrics.page(clock()), metrics.CONTENT_TYPE))
+
+    async def show_docs(_node: NodeApi, _request: ParsedRequest) -> Response:
+        return Response(200, raw=(page, docs.CONTENT_TYPE), fields=docs.FIELDS)
+
+    async def show_openapi(_node: NodeApi, _request: ParsedRequest) -> Response:
+        return Response(200, raw=(document, "application/json"))
+
+    local = partial(Local, method="GET", tag="health", lane=Lane.FREE, ignores_query=True)
+    rows: tuple[Route, ...] = (
+        local(
+            path="/livez",
+            summary="Respond while the process runs.",
+            answer=Liveness,
+            act=live,
+            is_open=True,
+        ),
+        local(
+            path="/readyz",
+            summary="Check whether this node can serve requests.",
+            answer=Readiness,
+            codes=("not_ready",),
+            act=ready,
+            is_open=True,
+        ),
+        local(path="/metrics", summary="Get metrics for Prometheus.", act=show_metrics),
+        local(
+            path="/openapi.json",
+            summary="Get the OpenAPI 3.1 description of this API.",
+            act=show_openapi,
+            is_open=True,
+        ),
+        local(
+            path="/docs",
+            summary="Get the documentation of this API.",
+            act=show_docs,
+            is_open=True,
+        ),
+    )
+    document, page = _DOCUMENTS.of(others, rows, version)
+    return rows
+
+
+class _Documents:
+    """Cache of the documentation. Tests start many servers, and creating it takes longer than most."""
+
+    def __init__(self) -> None:
+        self._last: tuple[tuple[Route, ...], str, bytes, bytes] | None = None
+
+    def of(
+        self, others: tuple[Route, ...], rows: tuple[Route, ...], version: str
+    ) -> tuple[bytes, bytes]:
+        """Return the OpenAPI document and the HTML page.
+
+        Args:
+            rows: routes of this module, which are always the same.
+        """
+        last = self._last
+        if last is None or last[0] is not others or last[1] != version:
+            document = openapi.document((*others, *rows), version)
+            self._last = last = (others, version, document, docs.page(document))
+        return last[2], last[3]
+
+
+_DOCUMENTS = _Documents()
+
+_LIVE = Response(200, Liveness())
+_READY = Response(200, Readiness())

@@ -1,0 +1,185 @@
+"""Jobs over HTTP: requests that differ from their commands, and reads."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from coterie.api import limits
+from coterie.api.jobs import (
+    HTTP_BODY_BYTES_MAX,
+    OPERATIONS,
+    BuryJob,
+    CancelKey,
+    DeadLetter,
+    FirstJob,
+    JobNotFound,
+    JobPage,
+    JobView,
+    PutJob,
+    PutJobBody,
+    ReleaseJob,
+    ReleaseJobBody,
+    ReserveJobs,
+    TubePage,
+)
+from coterie.gateway.operations.derived import routes
+from coterie.gateway.operations.paging import page, requested
+from coterie.gateway.operations.parsing import (
+    ParsedRequest,
+    bad_request,
+    check_id,
+    check_name,
+    check_session,
+    length_ms,
+    wait_ms,
+    wall_ms,
+)
+from coterie.gateway.operations.payloads import to_bytes
+from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.views import name_in, one
+from coterie.gateway.replies.derived import problem_of
+
+_BYTES_PER_WEIGHT: Final = 1_024
+
+
+def put(request: ParsedRequest) -> PutJob:
+    """Return the command that puts a job."""
+    body: PutJobBody = request.body
+    tube, rule = name_in(request, "tube"), body.dead_letter
+    data, is_text = to_bytes(body.body, "body", HTTP_BODY_BYTES_MAX)
+    delay_ms, at_ms = _delay(body)
+    if rule is not None and check_name(rule.tube, "dead_letter.tube") == tube:
+        raise bad_request("dead_letter.tube", "is the tube of the job; use another one")
+    return PutJob(
+        tube=tube,
+        body=data,
+        is_text=is_text,
+        priority=body.priority,
+        delay_ms=delay_ms,
+        at_ms=at_ms,
+        ttr_ms=_ttr_ms(body.ttr),
+        key=None if body.key is None else check_name(body.key, "key"),
+        dead_letter=None if rule is None else DeadLetter(rule.tube, rule.after),
+    )
+
+
+def reserve(request: ParsedRequest) -> ReserveJobs:
+    """Return the command that reserves jobs of the tube in the path, or of those in the body."""
+    body = request.body
+    names = (
+        (name_in(request, "tube"),)
+        if "tube" in request.path
+        else dict.fromkeys(check_name(name, "tubes") for name in body.tubes)
+    )
+    return ReserveJobs(
+        tubes=tuple(names),
+        session=None if body.session is None else check_session(body.session),
+        limit=body.limit,
+        wait_ms=wait_ms(request),
+    )
+
+
+def release(request: ParsedRequest) -> ReleaseJob:
+    """Return the command that releases a job."""
+    body: ReleaseJobBody = request.body
+    delay_ms, at_ms = _delay(body)
+    return ReleaseJob(
+        job=check_id(request.path["job"], "job"),
+        token=body.token,
+        priority=body.priority,
+        delay_ms=delay_ms,
+        at_ms=at_ms,
+        error=None if body.error is None else body.error.failure(),
+    )
+
+
+def bury(request: ParsedRequest) -> BuryJob:
+    """Return the command that buries a job."""
+    job, body = check_id(request.path["job"], "job"), request.body
+    error = None if body.error is None else body.error.failure()
+    return BuryJob(job, body.token, body.priority, error)
+
+
+def cancel_key(request: ParsedRequest) -> CancelKey:
+    """Return the command that cancels the job with a key."""
+    key = request.query["key"]
+    if key is None:
+        raise bad_request("key", "is missing, and required: ?key=…")
+    return CancelKey(name_in(request, "tube"), check_name(key, "key"))
+
+
+def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int, int | None]:
+    """Return the delay in ms, and the wall time if one was given instead."""
+    delay_ms = length_ms(body.delay, "delay", 0, limits.LENGTH_MS_MAX)
+    if body.at is None:
+        return delay_ms, None
+    if delay_ms:
+        raise bad_request("at", "cannot be used together with delay")
+    return 0, wall_ms(body.at, "at")
+
+
+def _ttr_ms(value: Any) -> int:
+    ms = length_ms(value, "ttr", 0, limits.LENGTH_MS_MAX)
+    if 0 < ms < limits.JOB_TTR_MS_MIN:
+        raise bad_request("ttr", f"{ms}ms is too short; use 1s or more, or 0 for 1s")
+    return ms or limits.JOB_TTR_MS_MIN
+
+
+def peek(context: ReadContext, request: ParsedRequest) -> FirstJob:
+    """Return the first job of a tube in one state."""
+    found = context.machine.jobs.views.jobs(
+        name_in(request, "tube"), request.query["state"], context.now_ms
+    )
+    return FirstJob(found[0] if found else None)
+
+
+def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
+    """Return a page of the jobs of a tube, or the job with a key."""
+    views, tube, query = context.machine.jobs.views, name_in(request, "tube"), request.query
+    if query["key"] is not None:
+        job = views.job_of(tube, check_name(query["key"], "key"), context.now_ms)
+        return JobPage([] if job is None else [job])
+    after = None if query["after"] is None else int(query["after"], 16)
+    jobs = views.jobs(tube, query["state"], context.now_ms, after=after, limit=query["limit"] + 1)
+    rows = ((f"{job.entry:x}", job) for job in jobs)
+    return JobPage(*page(rows, query["limit"], lambda job: 1 + len(job.body) // _BYTES_PER_WEIGHT))
+
+
+def show(context: ReadContext, request: ParsedRequest) -> JobView:
+    """Return one job."""
+    number = check_id(request.path["job"], "job")
+    job = context.machine.jobs.views.job(number, context.now_ms)
+    if job is None:
+        raise problem_of(JobNotFound(number))
+    return job
+
+
+def show_tubes(context: ReadContext, request: ParsedRequest) -> TubePage:
+    """Return a page of tubes."""
+    views, query = context.machine.jobs.views, request.query
+    tubes = ((name, views.view(name, context.now_ms)) for name in requested(views.names, query))
+    found, following = page(tubes, query["limit"])
+    # A query has `prefixes` only while access control is on.
+    is_limited = "prefixes" in query and not request.principal.may("read", "jobs", "")
+    return TubePage(found, None if is_limited else views.totals(), following)
+
+
+ROUTES = routes(
+    "jobs",
+    OPERATIONS,
+    views={
+        "GET /v1/jobs/{job}": show,
+        "GET /v1/tubes/{tube}/jobs": show_jobs,
+        "GET /v1/tubes/{tube}/peek": peek,
+        "GET /v1/tubes/{tube}": one("jobs.views"),
+        "GET /v1/tubes": show_tubes,
+    },
+    makers={
+        "POST /v1/tubes/{tube}/jobs": put,
+        "POST /v1/tubes/{tube}/reserve": reserve,
+        "POST /v1/reserve": reserve,
+        "POST /v1/jobs/{job}/release": release,
+        "POST /v1/jobs/{job}/bury": bury,
+        "DELETE /v1/tubes/{tube}/jobs": cancel_key,
+    },
+)

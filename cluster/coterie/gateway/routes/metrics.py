@@ -1,0 +1,189 @@
+"""The metrics of the node and the gateway, read from their counters when Prometheus scrapes them."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import msgspec
+
+from coterie.config.certificates import Certificates
+from coterie.gateway.events.watchers import Hub
+from coterie.gateway.operations.lanes import RequestLimits
+from coterie.net.limits import BUFFERS, Limits
+from coterie.node import storage
+from coterie.node.api import NodeApi
+from coterie.node.settings import SYNC_BOUNDS_S
+from coterie.replication.engine import Engine
+from coterie.telemetry.metrics import MetricValue
+
+
+def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
+    """Yield the metrics of the node, its peers and the replicated state."""
+    status = node.status()
+    version = next(each.version for each in status.nodes if each.id == status.node)
+    labels = {"cluster": status.cluster, "cluster_id": status.cluster_id or "", "version": version}
+    yield MetricValue("coterie_info", "The cluster and the version of this node.", 1, labels)
+    members = sum(each.member != "none" for each in status.nodes)
+    yield MetricValue("coterie_members", "Voters and learners.", members)
+    yield MetricValue("coterie_voters", "Members that count in majorities.", len(status.voters))
+    yield MetricValue(
+        "coterie_failures_tolerated", "How many more voters may fail.", status.failures_tolerated
+    )
+    yield MetricValue(
+        "coterie_last_backup_timestamp_seconds",
+        "Start of the last complete backup of any node since it started; 0 if there was none.",
+        max(each.backup_at_ms or 0 for each in status.nodes) / 1000,
+    )
+    yield MetricValue("coterie_raft_term", "Term of this node.", status.term)
+    yield MetricValue(
+        "coterie_raft_commit_index",
+        "Last log position that is known to be committed.",
+        status.commit,
+    )
+    yield MetricValue("coterie_raft_applied_index", "Last applied log position.", status.applied)
+    yield MetricValue(
+        "coterie_raft_is_leader", "1 if this node is the leader.", status.role == "leader"
+    )
+    yield MetricValue(
+        "coterie_raft_has_leader", "1 if this node knows a leader.", status.leader is not None
+    )
+    yield MetricValue("coterie_ready", "1 if this node can serve requests.", status.ready)
+    if status.stale_ms is not None:
+        yield MetricValue(
+            "coterie_stale_seconds",
+            "Maximum age of the state of this node.",
+            status.stale_ms / 1000,
+        )
+    yield MetricValue(
+        "coterie_memory_ratio", "Used share of the memory limit (memory_max).", status.memory
+    )
+    yield MetricValue("coterie_level", "Feature level of the cluster.", status.level)
+    yield MetricValue(
+        "coterie_diverged_nodes",
+        "Nodes whose state differs from that of this node, or 1 if this node has a wrong state.",
+        sum(node.diverged for node in status.nodes),
+    )
+    peers = [peer for peer in status.nodes if peer.id != status.node]
+    name, meaning = "coterie_peer_connected", "1 if this node is connected to the peer."
+    yield from (MetricValue(name, meaning, peer.connected, {"peer": peer.id}) for peer in peers)
+    name = "coterie_peer_lag_entries"
+    meaning = "Committed entries that the peer has not applied, as last reported."
+    yield from (MetricValue(name, meaning, peer.lag, {"peer": peer.id}) for peer in peers)
+    name = "coterie_peer_clock_skew_seconds"
+    meaning = "Difference between the wall clocks of the peer and of this node."
+    for peer in peers:
+        if peer.clock_skew_ms is not None:
+            yield MetricValue(name, meaning, peer.clock_skew_ms / 1000, {"peer": peer.id})
+    for kind, count in msgspec.structs.asdict(node.machine.counts()).items():
+        yield MetricValue(f"coterie_machine_{kind}", f"Replicated state: {_words(kind)}.", count)
+    yield _counter(
+        "coterie_task_slots_missed",
+        "Scheduled runs that were skipped because they were too late.",
+        node.machine.tasks.slots.missed,
+    )
+    yield MetricValue("coterie_requests_under_way", "Requests in progress.", node.in_progress)
+    yield MetricValue(
+        "coterie_requests_parked", "Requests that wait, for example for a lock.", node.parked
+    )
+    counts = dataclasses.asdict(node.counters)
+    yield MetricValue(
+        "coterie_disk_sync_seconds",
+        "Duration of the disk syncs.",
+        node.counters.sync_seconds,
+        buckets=dict(zip(SYNC_BOUNDS_S, counts.pop("sync_buckets"), strict=True)),
+    )
+    for kind, count in counts.items():
+        meaning = f"Since the start of the process: {_words(kind)}."
+        yield _counter(f"coterie_node_{kind}", meaning, count)
+
+
+def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
+    """Yield the metrics of the log, the newest snapshot and the disk.
+
+    Args:
+        folder: the data folder of the node.
+    """
+    yield MetricValue(
+        "coterie_elections_started",
+        "Elections in which this node was a candidate.",
+        engine.elections_started,
+        only_rises=True,
+    )
+    used = storage.measure(engine, folder)
+    if used is None:
+        return
+    free_bytes, log_bytes, size = used.disk_free_bytes, used.log_bytes, used.snapshot_bytes
+    yield MetricValue("coterie_disk_free_bytes", "Free space for the data folder.", free_bytes)
+    yield MetricValue("coterie_log_bytes", "Size of the log since the last snapshot.", log_bytes)
+    if size is not None and used.snapshot_at_ms is not None:
+        age_s = max(0.0, time.time() - used.snapshot_at_ms / 1000)
+        yield MetricValue("coterie_snapshot_bytes", "Size of the newest snapshot.", size)
+        yield MetricValue("coterie_snapshot_age_seconds", "Age of the newest snapshot.", age_s)
+
+
+def certificate_metrics(certificates: Mapping[str, Certificates]) -> Iterator[MetricValue]:
+    """Yield the metrics of the certificates, which are given by setting."""
+    for setting, certificate in certificates.items():
+        yield MetricValue(
+            "coterie_tls_certificate_expires_seconds",
+            "Expiry time of the certificate, in seconds since 1970; 0 if it has expired.",
+            certificate.expires_s,
+            {"setting": setting},
+        )
+
+
+def gateway_metrics(
+    connections: Limits, admission: RequestLimits, hub: Hub, channels: int
+) -> Iterator[MetricValue]:
+    """Yield the metrics of the HTTP server."""
+    yield MetricValue("coterie_http_connections", "Open connections.", len(connections))
+    yield MetricValue("coterie_http_channels", "Open connections that are channels.", channels)
+    for lane, count in admission.in_progress.items():
+        yield MetricValue(
+            "coterie_http_in_progress", "Requests in progress, by lane.", count, {"lane": lane}
+        )
+    yield _counter(
+        "coterie_http_refused", "Requests refused because of a limit.", admission.refused
+    )
+    yield _counter(
+        "coterie_http_connections_refused",
+        "Connections refused because of the limit.",
+        connections.refused,
+    )
+    yield _counter(
+        "coterie_http_connections_evicted",
+        "Slow or idle connections closed to accept others.",
+        connections.evicted,
+    )
+    yield MetricValue(
+        "coterie_buffered_request_bytes",
+        "Memory of incomplete requests on all ports.",
+        BUFFERS.bytes,
+    )
+    yield _counter(
+        "coterie_buffered_requests_evicted",
+        "Connections closed because incomplete requests used too much memory.",
+        BUFFERS.evicted,
+    )
+    yield MetricValue("coterie_http_watchers", "Streams of events.", len(hub))
+    yield _counter(
+        "coterie_http_watchers_refused",
+        "Streams of events refused because of the limit.",
+        hub.refused,
+    )
+    yield _counter(
+        "coterie_http_watchers_cut",
+        "Streams of events ended because their clients read too slowly.",
+        hub.cut,
+    )
+
+
+def _counter(name: str, meaning: str, value: int) -> MetricValue:
+    return MetricValue(name, meaning, value, only_rises=True)
+
+
+def _words(name: str) -> str:
+    return name.replace("_", " ")

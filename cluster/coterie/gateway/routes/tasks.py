@@ -1,0 +1,228 @@
+"""Tasks over HTTP: requests that differ from their commands, and reads."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from coterie.api.limits import TASK_DATA_BYTES_MAX
+from coterie.api.schema import durations
+from coterie.api.schema.base import Refusal
+from coterie.api.tasks import (
+    OPERATIONS,
+    OVERLAP_RULES,
+    SKIP,
+    FinishTasks,
+    FinishTasksBody,
+    NewTask,
+    PauseTask,
+    PoolNotFound,
+    PoolPage,
+    PoolView,
+    PutTasks,
+    PutTasksBody,
+    ReleaseTasks,
+    ReleaseTasksBody,
+    Schedule,
+    TaskSchedule,
+    TaskToPut,
+    TaskView,
+    Work,
+)
+from coterie.gateway.operations.derived import command_maker, routes
+from coterie.gateway.operations.paging import page, requested
+from coterie.gateway.operations.parsing import (
+    ParsedRequest,
+    bad_request,
+    check_name,
+    check_session,
+    length_ms,
+    wall_ms,
+)
+from coterie.gateway.operations.payloads import to_optional_bytes
+from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.views import name_in
+from coterie.gateway.replies import Problem
+from coterie.gateway.replies.derived import problem_of
+from coterie.node import schedules
+
+EVERY_MS_MIN: Final = 1_000
+CATCHUP_MS_MIN: Final = 1_000
+JITTER_MS_MAX: Final = 24 * 3_600_000
+YEAR_MS: Final = 366 * 24 * 3_600_000
+
+_BYTES_PER_WEIGHT: Final = 256
+
+
+def put(request: ParsedRequest) -> PutTasks:
+    """Return the command that puts tasks."""
+    body: PutTasksBody = request.body
+    ids: set[str] = set()
+    tasks = []
+    for index, task in enumerate(body.tasks):
+        field = f"tasks[{index}]"
+        if task.id in ids:
+            raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
+        ids.add(task.id)
+        tasks.append(_new_task(task, field))
+    return PutTasks(name_in(request, "pool"), tuple(tasks), body.replace, body.cap, body.give_back)
+
+
+def _new_task(task: TaskToPut, field: str) -> NewTask:
+    data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
+    schedule, paused = None, None
+    if isinstance(task.schedule, str):
+        schedule = _schedule_of_text(task.schedule, f"{field}.schedule")
+    elif task.schedule is not None:
+        schedule = _schedule(task.schedule, f"{field}.schedule")
+        paused = task.schedule.paused
+    return NewTask(
+        check_name(task.id, f"{field}.id"), data, is_text, schedule, paused, task.max_failures
+    )
+
+
+def work(request: ParsedRequest) -> Work:
+    """Return the command."""
+    for index, id in enumerate(request.body.only or ()):
+        check_name(id, f"only[{index}]")
+    return cast(Work, _work_of(request))
+
+
+_work_of = command_maker(Work, "/v1/pools/{pool}/work")
+
+
+def finish(request: ParsedRequest) -> FinishTasks:
+    """Return the command that finishes tasks."""
+    body: FinishTasksBody = request.body
+    return FinishTasks(check_session(body.session), name_in(request, "pool"), _held(body))
+
+
+def release(request: ParsedRequest) -> ReleaseTasks:
+    """Return the command that releases tasks."""
+    body: ReleaseTasksBody = request.body
+    if body.final and body.error is None:
+        raise bad_request("final", "requires an error: only a failed attempt can be the last one")
+    return ReleaseTasks(
+        session=check_session(body.session),
+        pool=name_in(request, "pool"),
+        tasks=_held(body),
+        delay_ms=length_ms(body.delay, "delay", 0, YEAR_MS),
+        error=None if body.error is None else body.error.failure(),
+        final=body.final,
+    )
+
+
+def pause(request: ParsedRequest) -> PauseTask:
+    """Return the command that pauses a schedule."""
+    return PauseTask(name_in(request, "pool"), name_in(request, "task"), True)
+
+
+def resume(request: ParsedRequest) -> PauseTask:
+    """Return the command that resumes a schedule."""
+    return PauseTask(name_in(request, "pool"), name_in(request, "task"), False)
+
+
+def _held(body: FinishTasksBody) -> tuple[tuple[str, int | None], ...]:
+    return tuple(
+        (check_name(task.id, f"tasks[{index}].id"), task.token)
+        for index, task in enumerate(body.tasks)
+    )
+
+
+def _schedule_of_text(text: str, field: str) -> Schedule:
+    every = text.removeprefix("@every ")
+    is_interval = re.fullmatch(durations.PATTERN, every) is not None
+    body = TaskSchedule(every=every) if is_interval else TaskSchedule(cron=text)
+    try:
+        return _schedule(body, field)
+    except Problem as problem:
+        # The client did not send the part that the problem names.
+        raise bad_request(field, problem.detail.partition(": ")[2]) from None
+
+
+def _schedule(body: TaskSchedule, field: str) -> Schedule:
+    if (body.every is None) == (body.cron is None):
+        raise bad_request(field, "must have either every or cron")
+    schedule = _slots(body, field)._replace(
+        overlap=OVERLAP_RULES.index(body.overlap),
+        jitter_ms=length_ms(body.jitter, f"{field}.jitter", 0, JITTER_MS_MAX),
+    )
+    window = body.catchup_window
+    if window is None:
+        return schedule._replace(catchup_ms=schedules.default_catchup_ms(schedule))
+    catchup_ms = length_ms(window, f"{field}.catchup_window", CATCHUP_MS_MIN, YEAR_MS)
+    return schedule._replace(catchup_ms=catchup_ms)
+
+
+def _slots(body: TaskSchedule, field: str) -> Schedule:
+    """Return the schedule without the fields that intervals and cron expressions share."""
+    if body.every is not None:
+        if body.timezone is not None:
+            raise bad_request(f"{field}.timezone", "requires cron; an interval has no time zone")
+        every_ms = length_ms(body.every, f"{field}.every", EVERY_MS_MIN, YEAR_MS)
+        start_ms = 0 if body.start is None else wall_ms(body.start, f"{field}.start")
+        return Schedule(every_ms, start_ms, "", "", SKIP, 0, 0)
+    assert body.cron is not None
+    if body.start is not None:
+        raise bad_request(f"{field}.start", "requires every; a cron expression has no start")
+    timezone = "UTC" if body.timezone is None else body.timezone
+    cron = schedules.ALIASES.get(body.cron, body.cron)
+    schedule = Schedule(0, 0, cron, timezone, SKIP, 0, 0)
+    try:
+        schedules.check(schedule)
+    except ValueError as error:
+        part, _, detail = str(error).partition(": ")
+        raise bad_request(f"{field}.{part}", detail) from None
+    return schedule
+
+
+def show(context: ReadContext, request: ParsedRequest) -> PoolView:
+    """Return one pool with a page of its tasks."""
+    name, tasks = name_in(request, "pool"), context.machine.tasks
+    pool = tasks.view(name, context.now_ms)
+    if pool is None:
+        raise problem_of(PoolNotFound(name))
+    views = tasks.tasks_of(name, context.now_ms, request.query["after"])
+    found, following = page(
+        ((task.id, task) for task in views),
+        request.query["limit"],
+        lambda task: 1 + len(task.runs) + len(task.data or b"") // _BYTES_PER_WEIGHT,
+    )
+    return replace(pool, tasks=found, next=following)
+
+
+def show_all(context: ReadContext, request: ParsedRequest) -> PoolPage:
+    """Return a page of pools."""
+    tasks, query = context.machine.tasks, request.query
+    pools = ((name, tasks.summary(name)) for name in requested(tasks.names, query))
+    return PoolPage(*page(pools, query["limit"]))
+
+
+def show_task(context: ReadContext, request: ParsedRequest) -> TaskView:
+    """Return one task."""
+    tasks = context.machine.tasks
+    found = tasks.task_view(name_in(request, "pool"), name_in(request, "task"), context.now_ms)
+    if isinstance(found, Refusal):
+        raise problem_of(found)
+    return found
+
+
+ROUTES = routes(
+    "tasks",
+    OPERATIONS,
+    views={
+        "GET /v1/pools/{pool}/tasks/{task}": show_task,
+        "GET /v1/pools/{pool}": show,
+        "GET /v1/pools": show_all,
+    },
+    makers={
+        "PUT /v1/pools/{pool}/tasks": put,
+        "POST /v1/pools/{pool}/work": work,
+        "POST /v1/pools/{pool}/finish": finish,
+        "POST /v1/pools/{pool}/release": release,
+        "POST /v1/pools/{pool}/tasks/{task}/pause": pause,
+        "POST /v1/pools/{pool}/tasks/{task}/resume": resume,
+    },
+)

@@ -1,0 +1,1 @@
+"""A cluster on this machine, and child processes that end with their parent."""

@@ -1,0 +1,396 @@
+"""What all primitives share: time, tokens, deadlines, sessions, waits and events.
+
+The core does not refer to any primitive by name. It calls them through `primitive.Primitive`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import TypeVar
+
+from coterie.api import limits
+from coterie.api.primitives import COLLECTIONS
+from coterie.api.revocations import Revoked, RevokedGrant
+from coterie.api.schema import levels
+from coterie.api.schema.base import Outcome, Queued, QueueFull, SessionExpired, SessionNotFound
+from coterie.machine.kernel.deadlines import WAIT_ENDS, Deadlines
+from coterie.machine.kernel.entry import RequestId, RequestOutcome
+from coterie.machine.kernel.events import PARTS, Event
+from coterie.machine.kernel.names import Sorted
+from coterie.machine.kernel.outcomes import Receivers, RequestMemory
+from coterie.machine.kernel.primitive import Grant, Primitive
+from coterie.machine.kernel.quotas import Quotas
+from coterie.machine.kernel.sessions import Revocation, Session, Sessions
+from coterie.machine.kernel.tokens import Tokens
+from coterie.machine.kernel.waits import KeptPosition, KeptPositions, Parked, QueueEntry
+
+T = TypeVar("T")
+
+REVOCATION = "revocation"
+"""Kind of the waits for the end of revoked grants. They are settled by the id of a session."""
+
+
+class Core:
+    """The state that primitives share.
+
+    Attributes:
+        level: feature level of the cluster in the current entry; see `api/schema/levels.py`.
+        now_ms: cluster time of the current entry; it never decreases.
+        wall_ms: wall clock of the leader in the current entry; it may decrease.
+        expiries: timers of sessions. They are due before others of the same time.
+        wall_deadlines: timers in ms since 1970, compared with `wall_ms`. They are due after all others.
+        arrivals: number of waits that ever began.
+        parked: number of current waits.
+        left: positions in queues to which their owners may return.
+        key: Idempotency-Key of the current request.
+        answers: outcomes of the current entry so far.
+        events: of the current entry so far.
+        headroom: number of objects for which limits must have room; more than 1 only while the
+            commands of an atomic batch are checked.
+        end_budget: number of sessions and their objects that can still end in the current entry.
+        names: sorted names of all objects, by collection, such as "rooms".
+        quotas: how many of them may exist.
+        is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
+        unsettled: kind and name of the objects whose waiters may be granted something; see `settle`.
+    """
+
+    def __init__(self) -> None:
+        self.level = 1
+        self.now_ms = 0
+        self.wall_ms = 0
+        self.arrivals = 0
+        self.parked = 0
+        self.left = KeptPositions()
+        self.key: str | None = None
+        self.headroom = 1
+        self.end_budget = math.inf
+        self.tokens = Tokens()
+        self.deadlines = Deadlines()
+        self.expiries = Deadlines()
+        self.wall_deadlines = Deadlines()
+        self.requests = RequestMemory()
+        self.receivers = Receivers()
+        self.sessions = Sessions(self.tokens, self.position)
+        self.answers: list[RequestOutcome] = []
+        self.events: list[Event] = []
+        self.primitives: dict[str, Primitive] = {}
+        self.names: dict[str, Sorted] = {}
+        self.quotas = Quotas(self.names)
+        self.is_in_atomic_batch = False
+        self.unsettled: deque[tuple[str, str]] = deque()
+
+    def add(self, primitives: Sequence[Primitive]) -> None:
+        """Set the primitives. Call this once, first."""
+        self.primitives = {primitive.kind: primitive for primitive in primitives}
+        for kind, primitive in self.primitives.items():
+            if kind in COLLECTIONS:
+                self.names[COLLECTIONS[kind]] = primitive.names
+
+    def at_level(self, values: Mapping[int, T]) -> T:
+        """Return a limit or another rule as it is at the level of the current entry.
+
+        Args:
+            values: its value by the level that introduced it.
+        """
+        return levels.at_level(values, self.level)
+
+    # Limits.
+
+    def full(self, collection: str, limit: int, *new: str) -> QueueFull | None:
+        """Return the refusal if objects cannot be created: a limit or a quota is reached.
+
+        Args:
+            collection: such as "rooms".
+            limit: number of such objects in the cluster.
+            new: names of objects that do not exist.
+        """
+        if new and len(self.names[collection]) + len(new) - 1 + self.headroom > limit:
+            return QueueFull(collection, limit)
+        if self.quotas.names and not self.is_in_atomic_batch:
+            return self.quotas.refusal(collection, new)[1]
+        return None
+
+    # Sessions.
+
+    def living(self, place: QueueEntry) -> Session | None:
+        """Return the session of a queue entry if it can be granted something now; else remove the entry.
+
+        If it expires at the current time, but other deadlines come first, it is ended here.
+        """
+        session = self._owner(place)
+        if not session.is_ending:
+            if session.deadline_ms > self.now_ms:
+                return session
+            self.end(session, "expired")
+        if session.is_ending:
+            session.unstand(place)
+            self._dismiss(session, place)
+        return None
+
+    def holder(self, session_id: str) -> Session:
+        """Return the session of a grant or a queue entry, which is live or ending."""
+        session = self.sessions.owner(session_id)
+        assert session is not None, "a grant or a queue entry of a session that has ended"
+        return session
+
+    def gone(self, session_id: str) -> SessionExpired | SessionNotFound:
+        """Return the refusal for a session that does not exist."""
+        return self.sessions.refusal(session_id)
+
+    def refusal_to_renew(self, session: Session) -> Revoked:
+        """Return the refusal of a renewal, for a session with a revocation."""
+        return Revoked(session.id, session.revoked_grants(self.at_level(limits.REVOKED_GRANTS_MAX)))
+
+    def no_room(self, session: Session) -> QueueFull | None:
+        """Return the refusal if a session holds and waits for as many objects as it may."""
+        if (
+            session.things + len(session.revoked or ()) + self.headroom
+            > limits.OWNED_PER_SESSION_MAX
+        ):
+            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        return None
+
+    def revoke(self, grant: Grant, reason: str | None, *, force: bool = False) -> None:
+        """Refuse the renewals of a session until it has released a grant. With `force`, take it now."""
+        session, thing, token, part = grant
+        kind, name, _ = thing
+        if session.revoked is None:
+            session.revoked = {}
+        if token in session.revoked and not force:
+            return
+        revoked = RevokedGrant(kind, name, token, reason, part, force)
+        session.revoked[token] = Revocation(revoked, thing)
+        more = ((PARTS[kind], part),) if part else ()
+        self.events.append(
+            Event(
+                "revoked",
+                kind,
+                name,
+                session.id,
+                token,
+                (*more, ("reason", reason), ("force", force)),
+            )
+        )
+        if force:
+            self.primitives[kind].free(session, thing, token)
+            session.lost(thing)
+            self.unsettle(REVOCATION, session.id)
+
+    def end(self, session: Session, why: str) -> None:
+        """End a live session, or begin to if this is too much work for the current entry.
+
+        An ending session cannot be used or renewed, and is granted nothing. To other sessions, it is an
+        ordinary holder that releases its objects. It has ended only when it holds nothing.
+
+        Args:
+            why: "expired" or "closed".
+        """
+        session.has_expired = why == "expired"
+        things = session.things
+        if (
+            things
+            and self.level >= 2
+            and (self.end_budget <= 0 or things > self.at_level(limits.RELEASED_PER_STEP_MAX))
+        ):
+            self.end_budget -= 1
+            self.end_later(session)
+            more = (("why", why),)
+            self.events.append(
+                Event("ending", "session", session.id, session.id, session.token, more)
+            )
+        else:
+            self.end_budget -= 1 + things
+            self.expiries.disarm(session)
+            self._finish(session)
+
+    def end_later(self, session: Session) -> None:
+        """Mark a live session as ending."""
+        self.expiries.disarm(session)
+        session.is_ending = True
+        self.sessions.ending.append(session)
+
+    def continue_ends(self) -> None:
+        """Release a limited number of objects of the ending sessions, which take turns."""
+        ending = self.sessions.ending
+        budget = step = self.at_level(limits.RELEASED_PER_STEP_MAX)
+        while ending and budget > 0:
+            session = ending.popleft()
+            budget -= 1 + session.things
+            if session.things > step:
+                self._release(session, step)
+                ending.append(session)
+            else:
+                self._finish(session)
+            self.settle()
+
+    def _release(self, session: Session, number: int) -> None:
+        """Remove some queue entries of an ending session, and then its newest grants.
+
+        In this order, the rest is a valid state: a worker leaves its pool after its wait and its tasks.
+        """
+        places = list(islice((session.places or {}).values(), number))
+        for place in places:
+            session.unstand(place)
+            self._dismiss(session, place)
+        owned = session.owned
+        for thing, token in list(islice(reversed(owned.items()), number - len(places))):
+            # A primitive may remove grants from the session: a claim ends with its ticket.
+            if thing in owned:
+                self.primitives[thing[0]].free(session, thing, token)
+            if thing in owned:
+                session.lost(thing)
+
+    def _finish(self, session: Session) -> None:
+        """Remove a session: release its grants in their order, then remove it from queues."""
+        self.sessions.remove(session)
+        owned, session.owned = session.owned, {}
+        places, session.places = session.places, None
+        why = "expired" if session.has_expired else "closed"
+        self.events.append(Event(why, "session", session.id, session.id, session.token))
+        for thing, token in owned.items():
+            self.primitives[thing[0]].free(session, thing, token)
+        if places is not None:
+            for place in places.values():
+                self._dismiss(session, place)
+        if session.revoked:
+            self.unsettle(REVOCATION, session.id)
+
+    def _dismiss(self, session: Session, place: QueueEntry) -> None:
+        """Remove an entry that its session no longer lists, and refuse its requests."""
+        self.primitives[place.kind].leave(place)
+        expired = self.gone(session.id)
+        for parked in place.parked.values():
+            self._tell(parked, expired)
+
+    def _owner(self, place: QueueEntry) -> Session:
+        return self.holder(place.session or "")
+
+    # Waiting.
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the limit of waiting requests is reached."""
+        return self.parked >= limits.PARKED_MAX
+
+    def next_arrival(self) -> int:
+        """Return the arrival of a new queue entry."""
+        return self.arrivals + 1
+
+    def arrival(self, session: str | None, kind: str, *names: str) -> tuple[int, int]:
+        """Return the arrival of a new queue entry, and since when its owner waits.
+
+        They are those of an earlier entry if the owner left it recently, and waited for the same
+        objects. If the request is granted without a wait, call `left.forget`.
+        """
+        owner = session or self.key
+        left = None
+        if owner is not None and self.left.by_owner:
+            left = self.left.find((owner, kind, "\n".join(names)), self.now_ms)
+        if left is None:
+            return self.next_arrival(), self.now_ms
+        return left.arrival, left.since_ms
+
+    def park(self, place: QueueEntry, wait_ms: int) -> Parked:
+        """Let the current request wait in a queue entry, for at most `wait_ms`.
+
+        The caller has checked `is_full`, and has added a new entry to its queue.
+        """
+        self.arrivals += 1
+        self.parked += 1
+        parked = Parked(self.arrivals, self.now_ms + wait_ms, place)
+        if not place.parked and place.session is not None:
+            self._owner(place).stand(place)
+        self.left.forget(place.arrival)
+        place.parked[parked.order] = parked
+        self.deadlines.arm(WAIT_ENDS, parked.order, parked)
+        return parked
+
+    def queued(self, parked: Parked) -> Queued:
+        """Return the outcome of a request that waits."""
+        return Queued(parked.place.name, self.position(parked.place))
+
+    def position(self, place: QueueEntry) -> int:
+        """Return the position of an entry in its queue, from 1."""
+        return self.primitives[place.kind].position(place)
+
+    def grant(self, place: QueueEntry, outcome: Outcome) -> None:
+        """Resolve all requests that wait in an entry, which has been removed from its queue."""
+        if place.session is not None:
+            self._owner(place).unstand(place)
+        further = -1
+        for parked in place.parked.values():
+            self._tell(parked, outcome)
+            further += len(parked.requests)
+        if further > 0:
+            for grant in outcome.granted():
+                self.granted_again(grant.token, further)
+
+    def granted_again(self, token: int, number: int = 1) -> None:
+        """Note that further requests receive a grant, so that a cancel of one does not undo it."""
+        if self.level >= 2:
+            self.receivers.add(token, number, self.at_level(limits.REPEATED_GRANTS_MAX))
+
+    def wait_ended(self, parked: Parked) -> None:
+        """Resolve a wait that timed out. If it was the last one of its entry, remove the entry."""
+        self._tell(parked, self.primitives[parked.place.kind].too_late(parked.place))
+        self._leave(parked)
+
+    def withdraw(self, request_id: RequestId, parked: Parked) -> None:
+        """Remove a request whose client is gone, and its wait if no other request shares it."""
+        del parked.requests[request_id]
+        if not parked.requests:
+            if parked.place.has_effect:
+                # Its Idempotency-Key keeps an outcome.
+                self.wait_ended(parked)
+                return
+            self._unpark(parked)
+            self.requests.release_key(parked)
+            self._leave(parked)
+
+    def _leave(self, parked: Parked) -> None:
+        place = parked.place
+        del place.parked[parked.order]
+        if not place.parked:
+            if place.keeps_position and (owner := place.session or parked.key) is not None:
+                until_ms = self.now_ms + limits.PLACE_KEPT_MS
+                claim = owner, place.kind, "\n".join(place.names)
+                self.left.add(KeptPosition(claim, place.arrival, place.since_ms, until_ms))
+            if place.session is not None:
+                self._owner(place).unstand(place)
+            self.primitives[place.kind].leave(place)
+
+    def _tell(self, parked: Parked, outcome: Outcome) -> None:
+        """Store the outcome for all requests that share a wait."""
+        self._unpark(parked)
+        for request_id in parked.requests:
+            self.requests.store(request_id, outcome, self.tokens.index)
+            self.answers.append(RequestOutcome(request_id, outcome))
+        if parked.key is not None:
+            self.requests.settle_key(
+                parked.key,
+                parked.fingerprint,
+                outcome,
+                self.now_ms,
+                self.tokens.index,
+                level=self.level,
+            )
+
+    def _unpark(self, parked: Parked) -> None:
+        self.parked -= 1
+        self.deadlines.disarm(parked)
+
+    # Granting released objects.
+
+    def unsettle(self, kind: str, name: str) -> None:
+        """Note that waiters for an object may be granted something before the next step."""
+        self.unsettled.append((kind, name))
+
+    def settle(self) -> None:
+        """Grant released objects to waiters, until nothing more can be granted."""
+        unsettled = self.unsettled
+        while unsettled:
+            kind, name = unsettled.popleft()
+            self.primitives[kind].settle(name)

@@ -1,0 +1,202 @@
+"""The interface of primitives. They share a `Core`, and do not import each other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from operator import attrgetter
+from typing import Any, ClassVar, NamedTuple, TypeAlias
+
+import msgspec
+
+from coterie.api.schema.base import Command, Outcome, Refusal
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.names import Sorted
+from coterie.machine.kernel.restoring import Restoring
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.waits import Parked, QueueEntry
+
+Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
+"""Executes a command. If it waits, return the result of `Core.park`."""
+
+Refresh: TypeAlias = Callable[[Any], "Outcome | None"]
+"""Returns a stored outcome as it is now, for a repeated request; None if its grant has ended."""
+
+Weighed: TypeAlias = Iterator[tuple[int, list[Any]]]
+"""Records of a snapshot with their weights; see `weight_of`."""
+
+
+class Record(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """Base of records in snapshots: integers, booleans, text, bytes, None and lists.
+
+    Attributes:
+        newer: the feature levels that added fields later; see `api/schema/levels.py`.
+    """
+
+    newer: ClassVar[Mapping[str, int]] = {}
+
+
+def row_of(record: type[Record], **paths: str) -> Callable[[object], list[Any]]:
+    """Return a function that makes a record from the attributes of an object.
+
+    Args:
+        paths: attributes whose names differ from those of the fields, by field.
+    """
+    values = attrgetter(*(paths.get(name, name) for name in record.__struct_fields__))
+    return lambda thing: list(values(thing))
+
+
+def weight_of(size: int) -> int:
+    """Return the weight of a record with `size` bytes of data. Rows of a snapshot have a maximum weight."""
+    return 1 + size // 64
+
+
+class Table(NamedTuple):
+    """One kind of records in a snapshot.
+
+    Attributes:
+        kind: unique name.
+        record: type of the records.
+        dump: returns all records, in an order that depends only on the state.
+        load: adds them to an empty primitive. ValueError, KeyError: they are not valid.
+    """
+
+    kind: str
+    record: type[Record]
+    dump: Callable[[], Weighed]
+    load: Callable[[Iterable[Any], Restoring], None]
+
+
+class Check(NamedTuple):
+    """How an atomic batch checks a command before it executes any.
+
+    Attributes:
+        thing: returns the object that the command is for; empty if it creates a new one. Two commands
+            of a batch cannot be for the same object.
+        refusal: returns the refusal that the command would get now, without changing anything. After
+            None, the handler must not refuse it, whatever happens to other objects. Limits must have
+            room for `Core.headroom` objects.
+        stores: returns the name of the object to which the command adds data, and the size of the data,
+            if quotas limit these bytes.
+    """
+
+    thing: Callable[[Any], tuple[str, ...]]
+    refusal: Callable[[Any], Refusal | None]
+    stores: Callable[[Any], tuple[str, int]] | None = None
+
+
+def thing_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
+    """Return `Check.thing` for commands that name their object in this field."""
+    name_of = attrgetter(member)
+    return lambda command: (kind, name_of(command))
+
+
+class Blocker(NamedTuple):
+    """A holder, or a waiter that is ahead.
+
+    Attributes:
+        session: None if it has none, such as an anonymous worker.
+        token: of its grant; None for a waiter.
+        since_ms: cluster time since when it holds or waits.
+        position: in the queue, from 1; None for a holder.
+        note: what a holder said it holds the object for.
+    """
+
+    session: str | None
+    token: int | None
+    since_ms: int
+    position: int | None
+    note: str | None = None
+
+
+class Grant(NamedTuple):
+    """A grant that can be revoked. `part` is the name of its ticket or task; else it is empty."""
+
+    session: Session
+    thing: Owned
+    token: int
+    part: str = ""
+
+
+class Primitive:
+    """One kind of objects, such as locks.
+
+    The defaults are for objects that sessions neither hold nor wait for. The argument `place` is always
+    an entry that this primitive has created.
+
+    Attributes:
+        kind: name of the kind, as in ("lock", "orders").
+        names: of its objects, sorted. Whatever creates one calls `Core.full` before.
+        handlers: by type of command.
+        refreshers: by type of outcome, for those that contain grants; see `repeats.py`.
+        timers: functions to call for due deadlines, by their kind (`deadlines.py`).
+        tables: of its snapshot.
+        checks: by type of command, for those that an atomic batch can contain.
+    """
+
+    kind: str
+    names: Sorted
+    handlers: Mapping[type[Command], Handler]
+    refreshers: Mapping[type[Outcome], Refresh] = {}
+    timers: Mapping[int, Callable[[Any], None]] = {}
+    tables: tuple[Table, ...]
+    checks: Mapping[type[Command], Check] = {}
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    def skip_ids(self, last: int) -> None:
+        """Use only ids above `last` from now on, because the state is restored from a backup.
+
+        Clients may know ids that were assigned after the backup. Tokens are raised by the caller.
+        """
+
+    def free(self, session: Session, thing: Owned, token: int) -> None:
+        """Release a grant whose session is ending or has ended, or that is taken by force.
+
+        The caller updates the session.
+        """
+        raise NotImplementedError
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the current grants of an object, for a revocation."""
+        raise NotImplementedError
+
+    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+        """Return whether a session still holds a grant, and has not released it."""
+        return session.owned.get(thing) == token
+
+    def leave(self, place: Any) -> None:
+        """Remove an entry from its queue without a grant.
+
+        The session no longer lists it, and the caller resolves its waits.
+        """
+        raise NotImplementedError
+
+    def settle(self, name: str) -> None:
+        """Grant an object to waiters, as requested by `Core.unsettle`."""
+
+    def position(self, place: Any) -> int:
+        """Return the position of an entry in its queue, from 1; 0 if the queue has no order."""
+        raise NotImplementedError
+
+    def too_late(self, place: Any) -> Outcome:
+        """Return the outcome of a wait that timed out. The entry is still in its queue."""
+        raise NotImplementedError
+
+    def places(self) -> Iterator[QueueEntry]:
+        """Iterate over the entries of all queues, in an order that depends only on the state."""
+        return iter(())
+
+    def refusal(self, name: str, session: str) -> Outcome | None:
+        """Return the refusal that a session would get for an object now; None if it would be granted."""
+        return None
+
+    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+        """Return the holders that block a session, then the waiters ahead of it.
+
+        It is not called if `refusal` returns None.
+
+        Args:
+            place: queue entry of the session; None if it does not wait.
+        """
+        return iter(())

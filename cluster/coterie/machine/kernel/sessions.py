@@ -1,0 +1,320 @@
+"""Sessions hold everything that clients acquire, until they expire or are closed.
+
+A session knows what it holds by kind, name and part only. `Core.end` lets the primitives release it.
+Source: Gray & Cheriton (leases); Chubby (sessions and keepalives).
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from operator import attrgetter
+from typing import NamedTuple
+
+import msgspec
+from sortedcontainers import SortedKeyList
+
+from coterie.api import limits
+from coterie.api.revocations import RevokedGrant
+from coterie.api.schema.base import SessionExpired, SessionNotFound
+from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
+from coterie.machine.kernel import ksuids
+from coterie.machine.kernel.tokens import Tokens
+from coterie.machine.kernel.waits import QueueEntry, put_in_order
+
+Owned = tuple[str, str, str]
+"""An object that a session holds: kind, name, part. An example is ("lock", "orders", "")."""
+
+# Without leading zeros and capitals, an id has only one spelling.
+_ID = re.compile(r"([1-9a-f][0-9a-f]{0,15})-.+", re.DOTALL)
+
+
+class Revocation(NamedTuple):
+    """A grant that a session must release, and its key in `Session.owned` while it holds it."""
+
+    grant: RevokedGrant
+    thing: Owned
+
+
+@dataclass(slots=True, eq=False)
+class Session:
+    """One session that has not ended.
+
+    Attributes:
+        deadline_ms: cluster time at which it expires; DISARMED once it is ending or has ended.
+        is_ending: it was closed or has expired, and still has objects to release; see `Core.end`.
+        has_expired: it ends because it was not renewed in time, not because it was closed.
+        owned: what it holds, with the token of each grant, in order of grant.
+        holds_revision: changes with every change of `owned`, and of the units of a grant. If a client
+            sees another value than last time, it reads what the session holds: a response may have
+            been lost, or something was taken away.
+        places: queue entries of the session by arrival; None if there are none.
+        revoked: its revocations by token; None or empty if there are none. Its own token means that the
+            whole session is revoked. It cannot be renewed while there is any.
+        sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
+            deadline.
+        remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
+            ended with it.
+    """
+
+    id: str
+    token: int
+    ttl_ms: int
+    deadline_ms: int
+    name: str | None
+    meta: bytes | None
+    sweep_ms: int = 0
+    is_ending: bool = False
+    has_expired: bool = False
+    remains_until_ms: int = 0
+    owned: dict[Owned, int] = field(default_factory=dict)
+    holds_revision: int = 0
+    places: dict[int, QueueEntry] | None = None
+    revoked: dict[int, Revocation] | None = None
+
+    def renew(self, now_ms: int) -> None:
+        """Set the deadline to a whole TTL from now, unless the session has a revocation."""
+        if self.revoked:
+            return
+        self.deadline_ms = now_ms + self.ttl_ms
+        if self.sweep_ms:
+            self.deadline_ms = first_sweep(self.deadline_ms, self.sweep_ms)
+
+    def revoked_grants(self, most: int) -> tuple[RevokedGrant, ...]:
+        """Return the oldest revoked grants; only the session itself if it is revoked."""
+        revoked = self.revoked or {}
+        if self.token in revoked:
+            return (revoked[self.token].grant,)
+        return tuple(one.grant for one in islice(revoked.values(), most))
+
+    @property
+    def things(self) -> int:
+        """Number of objects that the session holds or waits for."""
+        return len(self.owned) + (0 if self.places is None else len(self.places))
+
+    def matches(self, text: str) -> bool:
+        """Return whether its id, name or meta contains a text, which is in lower case."""
+        meta = (self.meta or b"").decode(errors="replace")
+        return text in f"{self.id}\n{self.name or ''}\n{meta}".lower()
+
+    def stand(self, place: QueueEntry) -> None:
+        """Add a queue entry."""
+        if self.places is None:
+            self.places = {}
+        put_in_order(self.places, place)
+
+    def unstand(self, place: QueueEntry) -> None:
+        """Remove a queue entry."""
+        assert self.places is not None
+        del self.places[place.arrival]
+        if not self.places:
+            self.places = None
+
+    def took(self, thing: Owned, token: int) -> None:
+        """Add a grant. A new token for an object that is already held is a new grant."""
+        if self.owned.get(thing) != token:
+            self.owned.pop(thing, None)
+            self.owned[thing] = token
+            self.holds_revision += 1
+
+    def lost(self, thing: Owned) -> None:
+        """Remove a grant."""
+        del self.owned[thing]
+        self.holds_revision += 1
+
+
+class Sessions:
+    """All live and ending sessions. Ended ones are not stored: their ids show that they existed.
+
+    Attributes:
+        ending: the ending sessions, in the order of their next steps.
+    """
+
+    __slots__ = ("_by_id", "_by_principal", "_in_order", "_position", "_tokens", "ending")
+
+    def __init__(self, tokens: Tokens, position: Callable[[QueueEntry], int]) -> None:
+        """Create an empty collection.
+
+        Args:
+            tokens: the cluster's counter. Sessions are in the order of their tokens.
+            position: returns the position of an entry in its queue, from 1.
+        """
+        self._tokens = tokens
+        self._position = position
+        self._by_id: dict[str, Session] = {}
+        # Numbers of sessions.
+        self._by_principal: dict[str, int] = {}
+        self._in_order = SortedKeyList(key=attrgetter("token"))
+        self.ending: deque[Session] = deque()
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __iter__(self) -> Iterator[Session]:
+        """Iterate in order of opening."""
+        return iter(self._in_order)
+
+    def open(self, command: OpenSession, now_ms: int) -> Session:
+        """Open a session. The caller has checked the limit."""
+        token = self._tokens.next()
+        if command.ksuid is None:
+            id = f"{token:x}-{command.nonce}"
+        else:
+            id = ksuids.imported(command.ksuid) or ksuids.made(command.ksuid, token)
+        session = Session(
+            id, token, command.ttl_ms, 0, command.name, command.meta, command.sweep_ms
+        )
+        session.renew(now_ms)
+        self.add(session)
+        return session
+
+    def taken_over(self, command: OpenSession) -> Session | None:
+        """Return the session that a command imports, if it was imported before."""
+        id = None if command.ksuid is None else ksuids.imported(command.ksuid)
+        return None if id is None else self._by_id.get(id)
+
+    def add(self, session: Session) -> None:
+        """Add a session whose token is larger than those of all others."""
+        self._by_id[session.id] = session
+        principal = principal_of(session.id)
+        self._by_principal[principal] = self.number_of(principal) + 1
+        self._in_order.add(session)
+
+    def number_of(self, principal: str) -> int:
+        """Return the number of live sessions of a principal; see `principal_of`."""
+        return self._by_principal.get(principal, 0)
+
+    def get(self, id: str) -> Session | None:
+        """Return the live session with this id. Commands of all other sessions are refused."""
+        session = self._by_id.get(id)
+        return None if session is None or session.is_ending else session
+
+    def owner(self, id: str) -> Session | None:
+        """Return the session of a grant or a queue entry, which is live or ending."""
+        return self._by_id.get(id)
+
+    def remove(self, session: Session) -> None:
+        """Remove a session whose deadline has been disarmed."""
+        session.is_ending = False
+        del self._by_id[session.id]
+        principal = principal_of(session.id)
+        self._by_principal[principal] -= 1
+        if not self._by_principal[principal]:
+            del self._by_principal[principal]
+        self._in_order.remove(session)
+
+    def refusal(self, id: str) -> SessionExpired | SessionNotFound:
+        """Return the refusal for an id without a live session."""
+        return SessionExpired(id) if self.existed(id) else SessionNotFound(id)
+
+    def existed(self, id: str) -> bool:
+        """Return whether the token in the id has been used. The rest of the id is not checked."""
+        return 0 < token_of(id) <= self._tokens.last
+
+    def view(self, id: str, now_ms: int, after: tuple[int, int] = (0, 0)) -> SessionView | None:
+        """Return the state of one session, with a page of its grants and waits.
+
+        Args:
+            after: start after the grant with this token, and the queue entry with this arrival.
+        """
+        session = self._by_id.get(id)
+        return None if session is None else self.view_of(session, now_ms, *after)
+
+    def list(self, now_ms: int, *, after: str | None = None, limit: int = 100) -> list[SessionView]:
+        """Return at most `limit` sessions in order of opening.
+
+        Args:
+            now_ms: cluster time for `expires_in_ms`.
+            after: start after the session with this id, which may have ended.
+        """
+        return [self.view_of(session, now_ms) for session in islice(self.after(after), limit)]
+
+    def after(self, id: str | None, only: Collection[str] = ()) -> Iterator[Session]:
+        """Iterate in order of opening.
+
+        Args:
+            id: start after this session, which may have ended.
+            only: ids of the wanted sessions; by default all.
+        """
+        known = None if id is None else self._by_id.get(id)
+        token = token_of(id or "") if known is None else known.token
+        in_order = self._in_order
+        if only:
+            in_order = SortedKeyList(
+                filter(None, map(self.owner, dict.fromkeys(only))), in_order.key
+            )
+        later: Iterator[Session] = in_order.irange_key(token + 1)
+        return later
+
+    def view_of(
+        self,
+        session: Session,
+        now_ms: int,
+        token: int = 0,
+        arrival: int = 0,
+        most: int | None = None,
+    ) -> SessionView:
+        """Like `view`, with at most `most` grants, and as many queue entries."""
+        room = most or limits.SHOWN_MAX
+        owned, places = session.owned, session.places or {}
+        first = bisect_right([*owned.values()], token) if token else 0
+        holds = [
+            SessionHold(kind, name, own, part)
+            for (kind, name, part), own in islice(owned.items(), first, first + room)
+        ]
+        start = bisect_right([*places], arrival) if arrival else 0
+        entries = [*islice(places.values(), start, start + (most or room - len(holds)))]
+        following = None
+        if first + len(holds) + start + len(entries) < session.things:
+            token = holds[-1].token if holds else token
+            following = f"{token}-{entries[-1].arrival if entries else arrival}"
+        return SessionView(
+            session=session.id,
+            name=session.name,
+            meta=msgspec.Raw(b"null" if session.meta is None else session.meta),
+            ttl_ms=session.ttl_ms,
+            expires_in_ms=max(0, session.deadline_ms - now_ms),
+            token=session.token,
+            holds=holds,
+            waits=[
+                SessionWait(entry.kind, name, position)
+                for entry in entries
+                for name, position in entry.stands(self._position)
+            ],
+            holds_revision=session.holds_revision,
+            next=following,
+            more_holds=len(owned) - first - len(holds),
+            more_waits=len(places) - start - len(entries),
+            revoked=session.revoked_grants(room),
+        )
+
+
+def token_of(id: str) -> int:
+    """Return the token of the session with this id; 0 for an invalid id."""
+    match = _ID.fullmatch(id)
+    return int(match[1], 16) if match else ksuids.token_of(id)
+
+
+def principal_of(id: str) -> str:
+    """Return the mark of the principal that has opened a session; empty if it had no token.
+
+    The gateway adds it to the nonce, which has no hyphen.
+    """
+    return id.partition("-")[2].partition("-")[2]
+
+
+# Only for clients of ticketd: sessions that end at regular sweeps. Their ids are in `ksuids.py`.
+
+
+def first_sweep(at_ms: int, sweep_ms: int) -> int:
+    """Return the first multiple of `sweep_ms` at or after a time."""
+    return -(-at_ms // sweep_ms) * sweep_ms
+
+
+def next_sweep(now_ms: int, sweep_ms: int) -> int:
+    """Return the first multiple of `sweep_ms` after now; 0 without a sweep."""
+    return (now_ms // sweep_ms + 1) * sweep_ms if sweep_ms else 0

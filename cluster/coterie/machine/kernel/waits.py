@@ -1,0 +1,167 @@
+"""Queue entries and waits.
+
+A `QueueEntry` is a position in a queue. A `Parked` is a wait with its deadline. Several waits share an
+entry if a session requests the same object repeatedly. Several requests share a wait if they have
+the same Idempotency-Key.
+
+When the last wait of an entry ends without a grant, the entry leaves its queue, because its client
+may be gone. The client may also have lost only its connection, or wait in several short requests. If
+it returns soon, it gets its old position (`KeptPositions`).
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import ClassVar, NamedTuple, TypeAlias, TypeVar, final
+
+from coterie.api import limits
+from coterie.machine.kernel.entry import RequestId
+
+
+@dataclass(slots=True, eq=False)
+class QueueEntry:
+    """Base of entries in the queues of all primitives.
+
+    Attributes:
+        kind: of the primitive.
+        name: of the object.
+        session: None for waiters without a session.
+        arrival: `order` of its first wait, which orders the entries of the whole cluster.
+        since_ms: cluster time since when its owner waits.
+        parked: its waits by their order.
+    """
+
+    kind: ClassVar[str]
+
+    name: str
+    session: str | None
+    arrival: int
+    since_ms: int
+    parked: dict[int, Parked] = field(default_factory=dict, init=False)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Names of all objects that the entry is for."""
+        return (self.name,)
+
+    @property
+    def keeps_position(self) -> bool:
+        """Whether its owner gets the position back if it returns soon."""
+        return True
+
+    @property
+    def has_effect(self) -> bool:
+        """Whether its requests changed something that a repeat must not change again."""
+        return False
+
+    def stands(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
+        """Return (name, position) for each object.
+
+        Args:
+            position: returns the position of an entry for one object.
+        """
+        yield self.name, position(self)
+
+    def expires_in_ms(self, now_ms: int) -> int:
+        """Return the time until the last wait times out."""
+        return max(0, max(wait.deadline_ms for wait in self.parked.values()) - now_ms)
+
+
+P = TypeVar("P", bound=QueueEntry)
+
+
+def put_in_order(places: dict[int, P], place: P) -> None:
+    """Add an entry in order of arrival. It is the last one unless its owner has returned."""
+    is_last = not places or next(reversed(places)) < place.arrival
+    places[place.arrival] = place
+    if not is_last:
+        for arrival in sorted(places):
+            places[arrival] = places.pop(arrival)
+
+
+@final
+@dataclass(slots=True, eq=False)
+class Parked:
+    """One wait. The requests that share it get the same outcome.
+
+    Attributes:
+        order: order of arrival, unique among all waits.
+        deadline_ms: cluster time at which it times out; DISARMED once it has ended.
+        requests: in order of arrival.
+        key: Idempotency-Key of the requests.
+        fingerprint: of the first request with the key.
+    """
+
+    order: int
+    deadline_ms: int
+    place: QueueEntry
+    key: str | None = None
+    fingerprint: bytes | None = None
+    requests: dict[RequestId, None] = field(default_factory=dict)
+
+
+Owner: TypeAlias = tuple[str, str, str]
+"""Session (or Idempotency-Key without one), kind, and the names of the objects, one per line."""
+
+
+class KeptPosition(NamedTuple):
+    """The position of an entry that left its queue. Its owner may return to it until `until_ms`."""
+
+    owner: Owner
+    arrival: int
+    since_ms: int
+    until_ms: int
+
+
+class KeptPositions:
+    """Positions of entries that recently left their queues without a grant, oldest first.
+
+    Attributes:
+        by_owner: their arrivals. A session can have several entries in the queue of a semaphore.
+    """
+
+    __slots__ = ("_by_arrival", "by_owner")
+
+    def __init__(self) -> None:
+        self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
+        self.by_owner: dict[Owner, list[int]] = {}
+
+    def __iter__(self) -> Iterator[KeptPosition]:
+        return iter(self._by_arrival.values())
+
+    def add(self, left: KeptPosition) -> None:
+        """Add a position. If there are too many, drop the oldest one."""
+        if len(self._by_arrival) >= limits.LEFT_PLACES_MAX:
+            self.forget(next(iter(self._by_arrival)))
+        self._by_arrival[left.arrival] = left
+        insort(self.by_owner.setdefault(left.owner, []), left.arrival)
+
+    def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
+        """Return the first position to which this owner can still return."""
+        for arrival in self.by_owner.get(owner, ()):
+            left = self._by_arrival[arrival]
+            if left.until_ms > now_ms:
+                return left
+        return None
+
+    def forget(self, arrival: int) -> None:
+        """Drop a position, if it is kept: its owner has returned, or was granted the object."""
+        left = self._by_arrival.pop(arrival, None)
+        if left is not None:
+            arrivals = self.by_owner[left.owner]
+            arrivals.remove(arrival)
+            if not arrivals:
+                del self.by_owner[left.owner]
+
+    def forget_old(self, now_ms: int) -> None:
+        """Drop expired positions, at most a fixed number per log entry."""
+        if not self._by_arrival:
+            return
+        for _ in range(limits.LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX):
+            oldest = next(iter(self._by_arrival.values()), None)
+            if oldest is None or oldest.until_ms > now_ms:
+                return
+            self.forget(oldest.arrival)

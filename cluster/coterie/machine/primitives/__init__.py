@@ -1,0 +1,1 @@
+"""The primitives of the state machine. They do not import each other."""

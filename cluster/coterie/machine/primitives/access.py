@@ -1,0 +1,195 @@
+"""Roles and tokens. Every node checks requests by its own copy (`gateway/auth/access.py`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import ClassVar
+
+import msgspec
+from sortedcontainers import SortedDict
+
+from coterie.api.access import (
+    QUOTAS_MAX,
+    ROLES_MAX,
+    TOKENS_MAX,
+    AccessTokenNotFound,
+    DeleteQuota,
+    DeleteRole,
+    DeleteToken,
+    QuotaDeleted,
+    QuotaNotFound,
+    QuotaSet,
+    RoleDeleted,
+    RoleNotFound,
+    RoleSet,
+    RoleView,
+    SetQuota,
+    SetRole,
+    SetToken,
+    TokenDeleted,
+    TokenSet,
+    TokenView,
+)
+from coterie.api.schema.base import Outcome, QueueFull
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import Primitive, Record, Table, Weighed
+from coterie.machine.kernel.restoring import Restoring, must
+
+
+class _RoleRecord(Record):
+    since: ClassVar[int] = 2
+
+    role: str
+    rights: tuple[str, ...]
+
+
+class _QuotaRecord(Record):
+    since: ClassVar[int] = 2
+
+    objects: str
+    limit: int
+
+
+class AccessToken(Record):
+    """A token; see `api.access.SetToken`."""
+
+    since: ClassVar[int] = 2
+
+    id: str
+    digest: str
+    principal: str
+    roles: tuple[str, ...]
+    expires_ms: int | None
+
+
+class Roles:
+    """The rights of each role, by name."""
+
+    def __init__(self) -> None:
+        self.names: SortedDict[str, tuple[str, ...]] = SortedDict()
+
+    def view(self, name: str, now_ms: int) -> RoleView:
+        """Return a role that exists."""
+        return RoleView(name, self.names[name])
+
+
+class AccessTokens:
+    """The tokens by id."""
+
+    def __init__(self) -> None:
+        self.names: SortedDict[str, AccessToken] = SortedDict()
+
+    def view(self, name: str, now_ms: int) -> TokenView:
+        """Return a token that exists."""
+        token = self.names[name]
+        return TokenView(token.id, token.principal, token.roles, token.expires_ms)
+
+
+class Access(Primitive):
+    """All roles, tokens and quotas.
+
+    Attributes:
+        revision: changes with every change. It is not part of the state.
+    """
+
+    kind = "access"
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.roles = Roles()
+        self.tokens = AccessTokens()
+        self.quotas = core.quotas
+        self.names = self.roles.names
+        self.revision = 0
+        self.handlers = {
+            SetRole: self.set_role,
+            DeleteRole: self.delete_role,
+            SetToken: self.set_token,
+            DeleteToken: self.delete_token,
+            SetQuota: self.set_quota,
+            DeleteQuota: self.delete_quota,
+        }
+        self.tables = (
+            Table("roles", _RoleRecord, self._dump_roles, self._load_roles),
+            Table("access tokens", AccessToken, self._dump_tokens, self._load_tokens),
+            Table("quotas", _QuotaRecord, self._dump_quotas, self._load_quotas),
+        )
+
+    def set_role(self, command: SetRole, _: RequestId) -> Outcome:
+        """Create or change a role."""
+        roles = self.roles.names
+        limit = self._core.at_level(ROLES_MAX)
+        if command.role not in roles and len(roles) >= limit:
+            return QueueFull("roles", limit)
+        roles[command.role] = command.rights
+        self.revision += 1
+        return RoleSet(command.role, command.rights)
+
+    def delete_role(self, command: DeleteRole, _: RequestId) -> Outcome:
+        """Delete a role."""
+        if self.roles.names.pop(command.role, None) is None:
+            return RoleNotFound(command.role)
+        self.revision += 1
+        return RoleDeleted(command.role)
+
+    def set_token(self, command: SetToken, _: RequestId) -> Outcome:
+        """Create or replace a token."""
+        tokens, id = self.tokens.names, command.id
+        limit = self._core.at_level(TOKENS_MAX)
+        if id not in tokens and len(tokens) >= limit:
+            return QueueFull("tokens", limit)
+        expires_ms = self._core.wall_ms + command.ttl_ms if command.ttl_ms else None
+        tokens[id] = AccessToken(id, command.digest, command.principal, command.roles, expires_ms)
+        self.revision += 1
+        return TokenSet(id, command.principal, command.roles, expires_ms)
+
+    def delete_token(self, command: DeleteToken, _: RequestId) -> Outcome:
+        """Delete a token."""
+        if self.tokens.names.pop(command.id, None) is None:
+            return AccessTokenNotFound(command.id)
+        self.revision += 1
+        return TokenDeleted(command.id)
+
+    def set_quota(self, command: SetQuota, _: RequestId) -> Outcome:
+        """Create or change a quota. Objects that exist remain."""
+        quotas, limit = self.quotas, self._core.at_level(QUOTAS_MAX)
+        if command.objects not in quotas.names and len(quotas.names) >= limit:
+            return QueueFull("quotas", limit)
+        quotas.set(command.objects, command.limit)
+        return QuotaSet(command.objects, command.limit)
+
+    def delete_quota(self, command: DeleteQuota, _: RequestId) -> Outcome:
+        """Delete a quota."""
+        if not self.quotas.delete(command.objects):
+            return QuotaNotFound(command.objects)
+        return QuotaDeleted(command.objects)
+
+    # Snapshots.
+
+    def _dump_roles(self) -> Weighed:
+        for role, rights in self.roles.names.items():
+            yield 1 + len(rights), [role, list(rights)]
+
+    def _load_roles(self, records: Iterable[_RoleRecord], restoring: Restoring) -> None:
+        for record in records:
+            must(record.role not in self.roles.names, "two roles have one name")
+            self.roles.names[record.role] = record.rights
+
+    def _dump_tokens(self) -> Weighed:
+        for token in self.tokens.names.values():
+            yield 1, msgspec.to_builtins(token)
+
+    def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
+        for record in records:
+            must(record.id not in self.tokens.names, "two tokens have one id")
+            self.tokens.names[record.id] = record
+
+    def _dump_quotas(self) -> Weighed:
+        for objects, limit in self.quotas.names.items():
+            yield 1, [objects, limit]
+
+    def _load_quotas(self, records: Iterable[_QuotaRecord], restoring: Restoring) -> None:
+        for record in records:
+            must(record.objects not in self.quotas.names, "two quotas are for the same objects")
+            self.quotas.set(record.objects, record.limit)

@@ -1,0 +1,181 @@
+"""FIFO queues in snapshots: their records, and the checks of a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from coterie.api import limits
+from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import DISARMED, FIFO_UNUSED
+from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of
+from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.primitives.fifos.holds import HoldStatistics
+from coterie.machine.primitives.fifos.turns import Fifo, FifoTicket
+
+# Use the same strings as everywhere, so that comparisons are fast.
+_STATES: Final[Mapping[str, TurnState]] = {state: state for state in (WAITING, NOTIFIED, ACCEPTED)}
+
+
+class FifoRecord(Record):
+    """One queue; `holds` is the number of `HoldStatistics`, followed by its other fields."""
+
+    name: str
+    number: int
+    wait_timeout_ms: int
+    accept_timeout_ms: int
+    done_timeout_ms: int
+    unused_destroy_timeout_ms: int
+    allow_overrides: bool
+    deadline_ms: int
+    holds: int
+    scaled: int
+    recent: list[int]
+    drops_tickets: bool
+
+
+class TicketRecord(Record):
+    """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
+
+    name: str
+    ticket: str
+    number: int
+    taken_ms: int
+    wait_timeout_ms: int
+    accept_timeout_ms: int
+    done_timeout_ms: int
+    state: str
+    since_ms: int
+    token: int
+    deadline_ms: int
+    receivers: int
+    arrival: int
+
+
+_row_of_fifo = row_of(FifoRecord, holds="holds.count", scaled="holds.scaled", recent="holds.recent")
+
+
+@dataclass
+class FifoRows:
+    """Dumps and loads all queues, by name, and their tickets, by id."""
+
+    core: Core
+    fifos: dict[str, Fifo]
+    tickets: dict[str, FifoTicket]
+
+    def tables(self) -> tuple[Table, ...]:
+        """Return the tables of FIFO queues in a snapshot."""
+        return (
+            Table("fifos", FifoRecord, self._dump_fifos, self._load_fifos),
+            Table("fifo tickets", TicketRecord, self._dump_tickets, self._load_tickets),
+        )
+
+    def _dump_fifos(self) -> Weighed:
+        for fifo in self.fifos.values():
+            yield 2, _row_of_fifo(fifo)
+
+    def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
+        numbers: set[int] = set()
+        for record in in_order(records, "fifos", "name"):
+            restoring.token(record.number)
+            must(record.number not in numbers, "two fifos have the same number")
+            numbers.add(record.number)
+            fifo = self.fifos[record.name] = Fifo(
+                record.name,
+                record.number,
+                record.wait_timeout_ms,
+                record.accept_timeout_ms,
+                record.done_timeout_ms,
+                record.unused_destroy_timeout_ms,
+                record.allow_overrides,
+                record.drops_tickets,
+                record.deadline_ms,
+                holds=HoldStatistics(record.holds, record.scaled, tuple(record.recent)),
+            )
+            must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
+            must(
+                min(record.holds, record.scaled, *record.recent) >= 0
+                and len(record.recent) == min(record.holds, limits.HOLDS_KEPT_MAX),
+                "the hold times of a fifo are not valid",
+            )
+            if fifo.deadline_ms != DISARMED:
+                must(fifo.unused_destroy_timeout_ms > 0, "a fifo has a deadline, but no timeout")
+                must(fifo.deadline_ms >= 0, "a fifo has a negative deadline")
+                self.core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
+
+    def _dump_tickets(self) -> Weighed:
+        for fifo in self.fifos.values():
+            for ticket in fifo.tickets():
+                timer, place = ticket.timer, ticket.place
+                row = [
+                    fifo.name,
+                    ticket.id,
+                    ticket.number,
+                    ticket.taken_ms,
+                    ticket.wait_timeout_ms,
+                    ticket.accept_timeout_ms,
+                    ticket.done_timeout_ms,
+                    ticket.state,
+                    ticket.since_ms,
+                    ticket.token,
+                    DISARMED if timer is None else timer.deadline_ms,
+                    ticket.receivers,
+                    0 if place is None else place.arrival,
+                ]
+                yield 1, row
+
+    def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
+        tokens: set[int] = set()
+        lines: dict[str, list[FifoTicket]] = {}
+        for record in in_order(records, "tickets", "name", "number"):
+            restoring.token(record.number)
+            fifo, is_head = self.fifos[record.name], record.name not in lines
+            timeouts_ms = (record.wait_timeout_ms, record.accept_timeout_ms, record.done_timeout_ms)
+            must(min(timeouts_ms) >= 0, "a timeout of a ticket is negative")
+            must(
+                0 <= record.taken_ms <= record.since_ms,
+                "the state of a ticket is older than the ticket",
+            )
+            must(record.state in _STATES, "a ticket has an unknown state")
+            must(record.ticket not in self.tickets, "two tickets have the same id")
+            ticket = self.tickets[record.ticket] = FifoTicket(
+                fifo,
+                record.ticket,
+                record.number,
+                record.taken_ms,
+                record.since_ms,
+                *timeouts_ms,
+                _STATES[record.state],
+                record.token,
+                receivers=record.receivers,
+            )
+            must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
+            must(
+                (ticket.receivers > 0) == (ticket.state == ACCEPTED),
+                "an accepted turn has no receivers",
+            )
+            must(ticket.receivers >= 0, "a turn has a negative number of receivers")
+            if is_head:
+                must(record.arrival == 0, "a request waits for a turn that has come")
+                must(record.number < record.token, "a turn is older than its ticket")
+                restoring.token(record.token)
+                must(record.token not in tokens, "two turns have the same token")
+                tokens.add(record.token)
+                ticket.start_timer(self.core.deadlines)
+                deadline_ms = DISARMED if ticket.timer is None else ticket.timer.deadline_ms
+                must(record.deadline_ms == deadline_ms, "a turn has a wrong deadline")
+            else:
+                has_turn = (record.token, record.deadline_ms) != (0, DISARMED)
+                must(not has_turn, "a waiting ticket has a turn")
+            lines.setdefault(record.name, []).append(ticket)
+            if record.arrival:
+                restoring.stand(fifo.stand(ticket, record.arrival))
+        for name, line in lines.items():
+            self.fifos[name].fill(line)
+        for fifo in self.fifos.values():
+            must(
+                fifo.deadline_ms != DISARMED or fifo.is_kept or not fifo.unused_destroy_timeout_ms,
+                "an unused queue has no deadline",
+            )

@@ -1,0 +1,149 @@
+"""What only clients of goyaad and beanstalkd need: order by due time, ids as keys, and kept tubes.
+
+Their commands have `internal` fields. Two of these are plain values of the native model:
+`counts_downtime` gives a delayed job a date, and `hold_ms` replaces its TTR.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from itertools import count
+
+from msgspec.structs import astuple
+from sortedcontainers import SortedDict
+
+from coterie.api import limits
+from coterie.api.jobs import STATES, DuplicateKey, KeepTubes, PutJob, TubesKept
+from coterie.api.schema.base import QueueFull, Refusal
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import Record, Table, Weighed
+from coterie.machine.kernel.restoring import Restoring, in_order
+from coterie.machine.kernel.sessions import Owned
+from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, READY, Job, Tube
+
+# Added to due times, which may be negative, so that all are positive.
+_DUE_BIAS = limits.JOB_LENGTH_MS_MAX + 1
+_NUMBER = re.compile("[1-9][0-9]{0,18}")
+
+
+class DueJob(Job, gc=False, eq=False):
+    """A job of goyaad: among those of its priority, the first is the one that became ready first.
+
+    Attributes:
+        due_ms: time at which it became or becomes ready; it may be negative.
+    """
+
+    due_ms: int = 0
+
+    def stand_ready(self) -> None:
+        self.state = READY
+        self.entry = ((self.priority << ID_BITS | self.due_ms + _DUE_BIAS) << ID_BITS) | self.id
+
+
+def ordered_by_due(job: Job, due_ms: int) -> DueJob:
+    """Return a copy of a new job that is ordered by its due time."""
+    copy = DueJob(*astuple(job))
+    copy.due_ms = due_ms
+    return copy
+
+
+def set_due(job: Job, due_ms: int) -> None:
+    """Change the due time of a job, if it is ordered by it."""
+    if isinstance(job, DueJob):
+        job.due_ms = due_ms
+
+
+def id_in_use(jobs: Mapping[int, Job], command: PutJob) -> DuplicateKey | None:
+    """Return the refusal if the key of a new job is the id of a job of its tube that has no key."""
+    key = command.key or ""
+    job = jobs.get(int(key)) if _NUMBER.fullmatch(key) else None
+    if job is None or job.key is not None or job.tube.name != command.tube:
+        return None
+    return DuplicateKey(command.tube, key, job.id, STATES[job.state])
+
+
+def first_free_id(tube: Tube, id: int) -> int:
+    """Return the first id from this one that is not a key of the tube."""
+    keys = tube.keys
+    return id if keys is None else next(free for free in count(id) if str(free) not in keys)
+
+
+class _KeptRecord(Record):
+    token: int
+    session: str
+    tube: str
+
+
+class KeptTubes:
+    """Tubes that connections of beanstalkd use or watch: they exist even without jobs."""
+
+    def __init__(
+        self,
+        core: Core,
+        tubes: SortedDict[str, Tube],
+        tube: Callable[[str], Tube],
+        tidy: Callable[[Tube], None],
+    ) -> None:
+        self._core = core
+        self._tubes = tubes
+        self._tube = tube
+        self._tidy = tidy
+        self.table = Table("kept tubes", _KeptRecord, self._dump, self._load)
+
+    def keep(self, command: KeepTubes, _: RequestId) -> TubesKept | Refusal:
+        """Start and stop keeping tubes for a session."""
+        core, tubes = self._core, self._tubes
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        kept = dict.fromkeys(command.keep)
+        new = [name for name in kept if _kept(name) not in session.owned]
+        if session.things + len(new) > limits.OWNED_PER_SESSION_MAX:
+            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        absent = [name for name in new if name not in tubes]
+        if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
+            return refusal
+        for name in new:
+            token = core.tokens.next()
+            self._add(self._tube(name), session.id, token)
+            session.took(_kept(name), token)
+        for name in command.drop:
+            if name not in kept and _kept(name) in session.owned:
+                session.lost(_kept(name))
+                self.drop(name, session.id)
+        return TubesKept(session.id)
+
+    def drop(self, name: str, session: str) -> None:
+        """Stop keeping a tube for a session."""
+        tube = self._tubes[name]
+        assert tube.keepers is not None, "the tube is not kept"
+        del tube.keepers[session]
+        if not tube.keepers:
+            tube.keepers = None
+            self._tidy(tube)
+
+    def _add(self, tube: Tube, session: str, token: int) -> None:
+        if tube.keepers is None:
+            tube.keepers = {}
+        tube.keepers[session] = token
+
+    def _dump(self) -> Weighed:
+        kept = [
+            [token, session, tube.name]
+            for tube in self._tubes.values()
+            if tube.keepers is not None
+            for session, token in tube.keepers.items()
+        ]
+        return ((1, record) for record in sorted(kept))
+
+    def _load(self, records: Iterable[_KeptRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "kept tubes", "token"):
+            restoring.own(record.session, _kept(record.tube), record.token)
+            self._add(self._tubes[record.tube], record.session, record.token)
+
+
+def _kept(name: str) -> Owned:
+    """Return a kept tube as an object owned by a session. Jobs have their id as the last part."""
+    return KIND, name, ""

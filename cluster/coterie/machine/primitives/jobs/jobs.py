@@ -1,0 +1,511 @@
+"""Jobs: put into tubes, reserved by workers for a limited time, deleted, released, buried or cancelled.
+
+A job is ready, delayed, reserved or buried, and belongs to one tube. Ready jobs are reserved in order of
+(priority, id) over all tubes that the worker names, except paused ones. If there is none, workers wait
+in order of arrival. A reservation has a token and lasts for the TTR of the job unless it is touched.
+Commands about a reserved job require the token. If a reservation ends before the job is deleted, the job
+is ready again: delivery is at least once. A cancelled job was not reserved, and never will be.
+
+An attempt fails if its worker reports an error, exceeds the TTR, or lets its session expire. The job
+counts these failures and keeps the last error. After too many, it is moved to its dead letter tube. A
+release without an error, or a closed session, is not a failure.
+
+Ids are never reused. A tube exists while it has jobs or waiters, is paused, or is kept by a session. Its
+counters are lost with it.
+
+Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from coterie.api import limits
+from coterie.api.failures import SESSION_EXPIRED, Failure
+from coterie.api.jobs import (
+    STATES,
+    BuryJob,
+    CancelJob,
+    CancelKey,
+    Cancelled,
+    DeleteJob,
+    DuplicateKey,
+    JobDeleted,
+    JobKicked,
+    JobMoved,
+    JobNotFound,
+    JobPut,
+    JobReserved,
+    KeepTubes,
+    KickJob,
+    KickTube,
+    NotReserved,
+    OneReserved,
+    PauseTube,
+    PurgeTube,
+    PutJob,
+    ReleaseJob,
+    Reserved,
+    ReserveJob,
+    ReserveJobs,
+    ReturnJob,
+    Touched,
+    TouchJob,
+    TubeKicked,
+    TubePaused,
+    TubePurged,
+)
+from coterie.api.revocations import Revoked
+from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import Blocker, Check, Primitive
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs import records as job_records
+from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.tubes import BURIED, KIND, READY, Job, TubeQueueEntry
+from coterie.machine.primitives.jobs.views import JobViews
+
+_NOTHING = Reserved(())
+
+
+class Jobs(Primitive):
+    """All jobs and tubes.
+
+    Attributes:
+        store: the state; read-only for other modules.
+        views: the state as clients see it.
+    """
+
+    kind = KIND
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.store = JobStore(core)
+        self.views = JobViews(self.store)
+        self.names = self.views.names
+        self.handlers = {
+            PutJob: self.put,
+            ReserveJobs: self.reserve,
+            ReserveJob: self.reserve_one,
+            DeleteJob: self.delete,
+            ReleaseJob: self.release,
+            BuryJob: self.bury,
+            TouchJob: self.touch,
+            KickJob: self.kick,
+            KickTube: self.kick_tube,
+            CancelJob: self.cancel,
+            CancelKey: self.cancel_key,
+            PauseTube: self.pause,
+            ReturnJob: self.give_back,
+            KeepTubes: self.store.kept.keep,
+            PurgeTube: self.purge,
+        }
+        self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
+        self.timers = self.store.timers
+        self.checks = {
+            PutJob: Check(_put_thing, self._would_refuse_to_put, _stores),
+            DeleteJob: Check(_job_thing, self._would_refuse_to_delete),
+            ReleaseJob: Check(_job_thing, self._not_held_now),
+            BuryJob: Check(_job_thing, self._not_held_now),
+            TouchJob: Check(_job_thing, self._not_held_now),
+            CancelJob: Check(_job_thing, self._missing_or_reserved),
+        }
+        self.tables = job_records.tables(self.store)
+
+    def __len__(self) -> int:
+        return len(self.store.jobs)
+
+    # Commands.
+
+    def put(self, command: PutJob, _: RequestId) -> JobPut | Refusal:
+        """Add a job. A waiting worker can get it in the same step."""
+        core, name = self._core, command.tube
+        if (refusal := self._would_refuse_to_put(command)) is not None:
+            return refusal
+        store = self.store
+        tube = store.tube(name)
+        delay_ms, at_ms = store.delay_of(command)
+        job = Job(
+            store.next_id(tube, command.key),
+            tube,
+            command.body,
+            command.is_text,
+            command.key,
+            command.priority,
+            delay_ms,
+            max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
+            core.now_ms,
+            command.dead_letter,
+        )
+        if command.by_due:
+            job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
+        store.add(job)
+        tube.total += 1
+        self.store.emit("put", job)
+        self.store.make_ready(job, delay_ms, at_ms)
+        return JobPut(job.id, name, STATES[job.state])
+
+    def reserve(self, command: ReserveJobs, _: RequestId) -> Outcome | Parked:
+        """Reserve ready jobs. If there are none, wait or return an empty list."""
+        core = self._core
+        session = self._worker(command.session)
+        if isinstance(session, Refusal):
+            return session
+        store, names = self.store, tuple(dict.fromkeys(command.tubes))
+        known = [tube for name in names if (tube := store.tubes.get(name)) is not None]
+        taken = store.take(known, command.limit, session, command.hold_ms)
+        if taken:
+            return Reserved(taken)
+        if command.wait_ms <= 0:
+            return _NOTHING
+        if core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        if any(len(tube.waiters) >= limits.WAITERS_PER_TUBE_MAX for tube in known):
+            return QueueFull("waiters of a tube", limits.WAITERS_PER_TUBE_MAX)
+        absent = [name for name in names if name not in store.tubes]
+        if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
+            return refusal
+        tubes = tuple(store.tube(name) for name in names)
+        arrival, since_ms = core.arrival(command.session, KIND, *names)
+        place = TubeQueueEntry(
+            names[0], command.session, arrival, since_ms, tubes, command.limit, command.hold_ms
+        )
+        store.enter(place)
+        return core.park(place, command.wait_ms)
+
+    def reserve_one(self, command: ReserveJob, _: RequestId) -> OneReserved | Refusal:
+        """Reserve a job by id, in any state except reserved."""
+        session = self._worker(command.session)
+        if isinstance(session, Refusal):
+            return session
+        if (refusal := self._missing_or_reserved(command)) is not None:
+            return refusal
+        return OneReserved(self.store.reserve(self.store.jobs[command.job], session))
+
+    def delete(self, command: DeleteJob, _: RequestId) -> JobDeleted | Refusal:
+        """Delete a job: with the token if it is reserved, otherwise without one."""
+        if (refusal := self._would_refuse_to_delete(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        job.tube.deletes += 1
+        self.store.remove(job, "deleted")
+        return JobDeleted(job.id, job.tube.name)
+
+    def release(self, command: ReleaseJob, _: RequestId) -> JobMoved | Refusal:
+        """Return a reserved job to its tube."""
+        if (refusal := self._not_held_now(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        hold = self.store.end_hold(job)
+        if command.priority is not None:
+            job.priority = command.priority
+        delay_ms, at_ms = self.store.delay_of(command)
+        job.delay_ms = delay_ms
+        if delay_ms > 0:
+            compat.set_due(job, self._core.now_ms + delay_ms)
+        job.past.releases += 1
+        self.store.emit("released", job, hold)
+        if command.error is not None:
+            self.store.fail(job, command.error, self.store.session_of(hold))
+        if command.error is None or not self.store.give_up(job):
+            self.store.make_ready(job, delay_ms, at_ms)
+        return self._moved(job)
+
+    def bury(self, command: BuryJob, _: RequestId) -> JobMoved | Refusal:
+        """Bury a reserved job."""
+        if (refusal := self._not_held_now(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        hold = self.store.end_hold(job)
+        if command.priority is not None:
+            job.priority = command.priority
+        job.past.buries += 1
+        if command.error is not None:
+            self.store.fail(job, command.error, self.store.session_of(hold))
+        self.store.emit("buried", job, hold)
+        self.store.bury(job)
+        return self._moved(job)
+
+    def touch(self, command: TouchJob, _: RequestId) -> Touched | Refusal:
+        """Restart the TTR of a reservation, unless it already lasts longer.
+
+        A deadline can only be moved to a later time: see `Deadlines.arm`.
+        """
+        if (refusal := self._not_held_now(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        hold, now_ms = job.hold, self._core.now_ms
+        assert hold is not None
+        if isinstance(worker := self._worker(hold.session), Revoked):
+            return worker
+        hold.deadline_ms = max(hold.deadline_ms, now_ms + job.ttr_ms)
+        return Touched(job.id, job.tube.name, hold.deadline_ms - now_ms)
+
+    def give_back(self, command: ReturnJob, _: RequestId) -> JobMoved | Refusal:
+        """Undo a reservation whose response was not delivered."""
+        if (refusal := self._not_held_now(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        hold = self.store.end_hold(job)
+        job.past.attempts -= 1
+        self.store.emit("returned", job, hold)
+        self.store.make_ready(job)
+        return self._moved(job)
+
+    def kick(self, command: KickJob, _: RequestId) -> JobKicked | Refusal:
+        """Make a buried or delayed job ready."""
+        if (refusal := self._missing_or_reserved(command)) is not None:
+            return refusal
+        job = self.store.jobs[command.job]
+        kicked = job.state != READY
+        if kicked:
+            self.store.kick(job)
+        return JobKicked(job.id, job.tube.name, kicked)
+
+    def kick_tube(self, command: KickTube, _: RequestId) -> TubeKicked:
+        """Make buried jobs ready, or delayed ones if none is buried."""
+        name = command.tube
+        tube = self.store.tubes.get(name)
+        if tube is None:
+            return TubeKicked(name, 0)
+        buried = tube.lines[BURIED]
+        line = buried or tube.delayed
+        room = self.store.kicked.room(self._core.tokens.index, limits.JOBS_KICKED_PER_ENTRY_MAX)
+        jobs = line.after(None, min(command.bound, room))
+        for job in jobs:
+            self.store.kick(job)
+        self.store.kicked.count += len(jobs)
+        return TubeKicked(name, len(jobs), len(line))
+
+    def purge(self, command: PurgeTube, _: RequestId) -> TubePurged:
+        """Delete the first jobs of a tube, including reserved ones, whose tokens become stale."""
+        name, state = command.tube, command.state
+        tube = self.store.tubes.get(name)
+        if tube is None:
+            return TubePurged(name, 0, 0)
+        lines = tube.lines if state is None else (tube.lines[STATES.index(state)],)
+        room = self.store.purged.room(self._core.tokens.index, limits.JOBS_PURGED_PER_ENTRY_MAX)
+        jobs = [job for line in lines for job in line.after(None, room)][:room]
+        for job in jobs:
+            self.store.remove(job, "purged")
+        self.store.purged.count += len(jobs)
+        return TubePurged(name, len(jobs), sum(map(len, lines)))
+
+    def cancel(self, command: CancelJob, _: RequestId) -> Cancelled:
+        """Delete a job unless it is reserved."""
+        return self._cancel(command.job)
+
+    def cancel_key(self, command: CancelKey, _: RequestId) -> Cancelled:
+        """Delete the job with a key unless it is reserved."""
+        tube = self.store.tubes.get(command.tube)
+        return self._cancel(None if tube is None else tube.job_of(command.key))
+
+    def pause(self, command: PauseTube, _: RequestId) -> TubePaused | Refusal:
+        """Pause a tube, or resume it. A new pause replaces the old one."""
+        core, name, for_ms = self._core, command.tube, command.for_ms
+        tube = self.store.tubes.get(name)
+        if tube is None:
+            if for_ms == 0:
+                return TubePaused(name, 0)
+            if (refusal := core.full("tubes", limits.TUBES_MAX, name)) is not None:
+                return refusal
+            tube = self.store.tube(name)
+        tube.pauses += 1
+        before, tube.pause = tube.pause, None
+        if before is not None:
+            core.deadlines.disarm(before)
+        if for_ms > 0:
+            self.store.pause(tube, for_ms, core.now_ms + for_ms)
+            core.events.append(Event("paused", KIND, name, None, 0, (("for_ms", for_ms),)))
+        elif before is not None:
+            self.store.resumed(before)
+        return TubePaused(name, for_ms)
+
+    # Interface of a primitive.
+
+    def skip_ids(self, last: int) -> None:
+        gap = max(0, last - self.store.last_id)
+        self.store.last_id += gap
+        self.store.skipped += gap
+
+    def free(self, session: Session, thing: Owned, token: int) -> None:
+        """Make the job of an ended session ready. If the session expired, the attempt has failed."""
+        if not thing[2]:
+            self.store.kept.drop(thing[1], session.id)
+            return
+        job = self.store.jobs[int(thing[2])]
+        hold = self.store.end_hold(job)
+        assert hold.token == token
+        self.store.emit("lost", job, hold)
+        if session.has_expired:
+            why = Failure(SESSION_EXPIRED, f"session {session.id} expired")
+            self.store.fail(job, why, session)
+        if not session.has_expired or not self.store.give_up(job):
+            self.store.make_ready(job)
+
+    def leave(self, place: TubeQueueEntry) -> None:
+        """Remove a waiting worker from all its queues."""
+        self.store.leave(place)
+
+    def settle(self, name: str) -> None:
+        """Give ready jobs to waiting workers."""
+        core, tube = self._core, self.store.tubes.get(name)
+        while tube is not None and tube.waiters and tube.gives:
+            place = tube.waiters[0]
+            session = None
+            if place.session is not None:
+                session = core.living(place)
+                if session is None:
+                    continue  # The session has expired, and its queue entry is gone.
+            # Reserve first: a tube may be removed when its last waiter leaves.
+            taken = self.store.take(place.tubes, place.limit, session, place.hold_ms)
+            self.store.leave(place)
+            core.grant(place, Reserved(taken))
+
+    def position(self, place: TubeQueueEntry) -> int:
+        """Return the position in the queue of the first tube, from 1."""
+        return place.tubes[0].rank(place) + 1
+
+    def too_late(self, place: TubeQueueEntry) -> Reserved:
+        """Return the outcome of a wait that timed out: no jobs."""
+        return _NOTHING
+
+    def places(self) -> Iterator[QueueEntry]:
+        """Yield all queue entries by their first tube, in queue order."""
+        return self.store.places()
+
+    def refusal(self, name: str, session: str) -> Outcome | None:
+        """Return why the session cannot reserve a job of the tube now, or None."""
+        worker, tube = self._worker(session), self.store.tubes.get(name)
+        if isinstance(worker, Refusal):
+            return worker
+        return None if tube is not None and tube.gives else _NOTHING
+
+    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+        """Yield the waiters ahead. Holders of jobs do not block others."""
+        tube = self.store.tubes.get(name)
+        if tube is None:
+            return
+        for position, other in enumerate(tube.waiters, 1):
+            if other is place:
+                return
+            yield Blocker(other.session, None, other.since_ms, position)
+
+    def _cancel(self, job_id: int | None) -> Cancelled:
+        job = None if job_id is None else self.store.jobs.get(job_id)
+        if job is None:
+            return Cancelled(job_id, False, "gone", None)
+        if job.hold is not None:
+            left_ms = job.hold.deadline_ms - self._core.now_ms
+            return Cancelled(job.id, False, "reserved", left_ms)
+        self.store.remove(job, "cancelled")
+        return Cancelled(job.id, True, "gone", None)
+
+    def _refresh(self, reserved: Reserved) -> Reserved | None:
+        """Return the jobs that are still reserved, with their remaining times."""
+        core, jobs = self._core, []
+        for one in reserved.jobs:
+            job = self.store.jobs.get(one.job)
+            hold = None if job is None else job.hold
+            if hold is None or hold.token != one.token:
+                continue
+            if hold.session is None or core.sessions.get(hold.session) is not None:
+                jobs.append(replace(one, ttr_ms=hold.deadline_ms - core.now_ms))
+        return Reserved(tuple(jobs)) if jobs else None
+
+    def _refresh_one(self, reserved: OneReserved) -> OneReserved | None:
+        current = self._refresh(Reserved((reserved.reservation,)))
+        return None if current is None else OneReserved(current.jobs[0])
+
+    def _moved(self, job: Job) -> JobMoved:
+        return JobMoved(job.id, job.tube.name, STATES[job.state])
+
+    # Refusals.
+
+    def _worker(self, session_id: str | None) -> Session | Refusal | None:
+        """Return the session, or the refusal if it cannot reserve jobs."""
+        if session_id is None:
+            return None
+        session = self._core.sessions.get(session_id)
+        if session is None:
+            return self._core.gone(session_id)
+        if session.token in (session.revoked or ()):
+            return self._core.refusal_to_renew(session)
+        return self._core.no_room(session) or session
+
+    def _would_refuse_to_put(self, command: PutJob) -> Refusal | None:
+        headroom = self._core.headroom
+        tube = self.store.tubes.get(command.tube)
+        if tube is None:
+            refusal = self._core.full("tubes", limits.TUBES_MAX, command.tube)
+            if refusal is not None:
+                return refusal
+        elif command.key is not None and (job_id := tube.job_of(command.key)) is not None:
+            state = STATES[self.store.jobs[job_id].state]
+            return DuplicateKey(command.tube, command.key, job_id, state)
+        if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
+            return in_use
+        if len(self.store.jobs) + headroom > limits.JOBS_MAX:
+            return QueueFull("jobs", limits.JOBS_MAX)
+        # The other jobs of a batch may have the maximum size.
+        others = (headroom - 1) * limits.JOB_BODY_BYTES_MAX
+        if self.store.bytes + len(command.body) + others > limits.JOB_BYTES_MAX:
+            return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        quotas = self._core.quotas
+        if quotas.names and not self._core.is_in_atomic_batch:
+            return quotas.refusal_to_store(*_stores(command), {})
+        return None
+
+    def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:
+        if command.token is not None:
+            return self._not_held_now(command)
+        return self._missing_or_reserved(command)
+
+    def _missing_or_reserved(
+        self, command: ReserveJob | KickJob | DeleteJob | CancelJob
+    ) -> Refusal | None:
+        """Return the refusal of a command without a token. `CancelJob` gets it only in an atomic batch."""
+        job, now_ms = self.store.jobs.get(command.job), self._core.now_ms
+        if job is None:
+            return JobNotFound(command.job)
+        hold = job.hold
+        if hold is None:
+            return None
+        left_ms = max(0, hold.deadline_ms - now_ms)
+        return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms, hold.token)
+
+    def _not_held_now(
+        self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob
+    ) -> Refusal | None:
+        """Return the refusal if the token is not that of the current reservation."""
+        job, token = self.store.jobs.get(command.job), command.token
+        assert token is not None
+        if job is None:
+            return JobNotFound(command.job)
+        hold = job.hold
+        if hold is None:
+            return NotReserved(job.id, token, STATES[job.state])
+        if hold.token != token:
+            return StaleToken(str(job.id), token, hold.token, "job")
+        return None
+
+
+def _put_thing(command: PutJob) -> tuple[str, ...]:
+    """Return the object that a put changes: its key. Without a key, nothing can conflict."""
+    return () if command.key is None else (KIND, command.tube, "key", command.key)
+
+
+def _stores(command: PutJob) -> tuple[str, int]:
+    return command.tube, len(command.body)
+
+
+def _job_thing(
+    command: DeleteJob | ReleaseJob | BuryJob | TouchJob | CancelJob,
+) -> tuple[str, ...]:
+    return KIND, "job", str(command.job)

@@ -1,0 +1,500 @@
+"""All jobs and tubes, and the transitions of a job from one state to another.
+
+A transition updates counters, events, timers and waiters. `jobs.py` checks whether it is allowed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+from sortedcontainers import SortedDict, SortedList
+
+from coterie.api import limits
+from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
+from coterie.api.jobs import PutJob, ReleaseJob, Reservation
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import JOB_DUE, JOB_TTR, TUBE_RESUMES
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs.tubes import (
+    DELAYED,
+    ID_BITS,
+    ID_MASK,
+    KIND,
+    READY,
+    DelayTimer,
+    Hold,
+    Job,
+    PauseTimer,
+    Tube,
+    TubeQueueEntry,
+)
+
+
+class EntryBudget:
+    """Limits the work of one log entry.
+
+    Attributes:
+        count: work done in the entry that `room` was last called for.
+    """
+
+    __slots__ = ("_index", "count")
+
+    def __init__(self) -> None:
+        self._index = 0
+        self.count = 0
+
+    def room(self, index: int, most: int) -> int:
+        """Return how much more can be done in the entry at this log position."""
+        if self._index != index:
+            self._index, self.count = index, 0
+        return most - self.count
+
+
+class JobStore:
+    """All live jobs and the tubes they are in.
+
+    Attributes:
+        jobs: by id, in order of ids.
+        tubes: by name, sorted.
+        kept: those that clients of beanstalkd keep.
+        last_id: id of the newest job.
+        skipped: ids that were not used because they were keys, or because of a restore.
+        tubes_made, burials: numbers of the last created tube and the last buried job.
+        timeouts: number of reservations that exceeded their TTR.
+        bytes: size of all bodies and last errors.
+        waiters: number of queue entries.
+        counts: jobs by state.
+        urgent: ready jobs with a priority below Tube.URGENT_BELOW.
+        dates: delayed jobs with a date: (wall time << 64) + id, sorted.
+        due, kicked, purged: budgets of an entry for jobs that become ready, are kicked or purged.
+        timers: handlers of deadlines by kind.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self.core = core
+        self.jobs: dict[int, Job] = {}
+        self.tubes: SortedDict[str, Tube] = SortedDict()
+        self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.tidy)
+        self.last_id = 0
+        self.skipped = 0
+        self.tubes_made = 0
+        self.burials = 0
+        self.timeouts = 0
+        self.bytes = 0
+        self.waiters = 0
+        self.counts = [0, 0, 0, 0]
+        self.urgent = 0
+        self.dates: SortedList[int] = SortedList()
+        self.due = EntryBudget()
+        self.kicked = EntryBudget()
+        self.purged = EntryBudget()
+        self.timers: Mapping[int, Callable[[Any], None]] = {
+            JOB_DUE: self._fell_due,
+            JOB_TTR: self._ran_out,
+            TUBE_RESUMES: self.resumed,
+        }
+
+    # Tubes.
+
+    def tube(self, name: str) -> Tube:
+        """Return the tube with this name; create it if necessary."""
+        tube: Tube | None = self.tubes.get(name)
+        if tube is None:
+            self.tubes_made += 1
+            self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs)
+        return tube
+
+    def tidy(self, tube: Tube) -> None:
+        """Remove a tube that is no longer needed."""
+        if not tube.is_needed:
+            del self.tubes[tube.name]
+
+    def pause(self, tube: Tube, for_ms: int, ends_ms: int) -> None:
+        """Pause a tube until `ends_ms`. It must not be paused yet."""
+        tube.pause = PauseTimer(tube, for_ms, ends_ms)
+        self.core.deadlines.arm(TUBE_RESUMES, tube.number, tube.pause)
+
+    def resumed(self, pause: PauseTimer) -> None:
+        """Resume a tube. The timer of the pause is disarmed already."""
+        tube = pause.tube
+        tube.pause = None
+        self.core.events.append(Event("resumed", KIND, tube.name))
+        self._wake(tube)
+        self.tidy(tube)
+
+    def enter(self, place: TubeQueueEntry) -> None:
+        """Add a queue entry to the queues of its tubes."""
+        for tube in place.tubes:
+            tube.waiters.insert(tube.rank(place), place)
+        self.waiters += 1
+
+    def leave(self, place: TubeQueueEntry) -> None:
+        """Remove a queue entry from the queues of its tubes."""
+        self.waiters -= 1
+        for tube in place.tubes:
+            del tube.waiters[tube.rank(place)]
+            self.tidy(tube)
+
+    def places(self) -> Iterator[TubeQueueEntry]:
+        """Yield all queue entries by their first tube, in queue order."""
+        return (
+            place
+            for name, tube in self.tubes.items()
+            for place in tube.waiters
+            if place.name == name
+        )
+
+    def _wake(self, tube: Tube) -> None:
+        if tube.waiters and tube.gives:
+            self.core.unsettle(KIND, tube.name)
+
+    # Adding and removing jobs.
+
+    def next_id(self, tube: Tube, key: str | None) -> int:
+        """Return the id of a new job. A job without a key never gets an id that is a key of its tube."""
+        self.last_id += 1
+        if key is None and tube.keys is not None:
+            id = compat.first_free_id(tube, self.last_id)
+            self.skipped += id - self.last_id
+            self.last_id = id
+        return self.last_id
+
+    def add(self, job: Job) -> None:
+        """Add a new job, which is not in a queue yet."""
+        self.jobs[job.id] = job
+        self._weigh(job, 1)
+        if job.has_live_key:
+            assert job.key is not None
+            if job.tube.keys is None:
+                job.tube.keys = {}
+            job.tube.keys[job.key] = job.id
+
+    def remove(self, job: Job, why: str) -> None:
+        """Remove a job in any state."""
+        hold = job.hold
+        if hold is None:
+            self.step_out(job)
+        else:
+            self.end_hold(job)
+        del self.jobs[job.id]
+        self._weigh(job, -1)
+        if job.has_live_key:
+            self._forget_key(job)
+        self.emit(why, job, hold)
+        self.tidy(job.tube)
+
+    def _weigh(self, job: Job, sign: int) -> None:
+        """Add the size of a job to the totals, or subtract it."""
+        size = job.size
+        self.bytes += sign * size
+        self.core.quotas.store(job.tube.name, size, sign)
+
+    def _forget_key(self, job: Job) -> None:
+        tube = job.tube
+        assert job.key is not None
+        assert tube.keys is not None
+        del tube.keys[job.key]
+        if not tube.keys:
+            tube.keys = None
+
+    # Transitions. A job is always in the queue of its state, except during a transition.
+
+    def step_in(self, job: Job) -> None:
+        """Add a job to the queue of its state."""
+        self._count(job, 1)
+        job.tube.lines[job.state].add(job)
+
+    def step_in_all(self, jobs: Iterable[Job]) -> None:
+        """Add the jobs of a snapshot to their queues; three times as fast as one by one."""
+        lines: dict[tuple[str, int], list[int]] = {}
+        for job in jobs:
+            self._count(job, 1)
+            lines.setdefault((job.tube.name, job.state), []).append(job.entry)
+        for (name, state), entries in lines.items():
+            self.tubes[name].lines[state].fill(entries)
+
+    def step_out(self, job: Job) -> None:
+        """Remove a job from its queue."""
+        tube, state = job.tube, job.state
+        self._count(job, -1)
+        tube.lines[state].remove(job)
+        if state == DELAYED:
+            self._forget_date(job)
+            self.arm(tube)
+
+    def _count(self, job: Job, by: int) -> None:
+        state = job.state
+        self.counts[state] += by
+        if state == READY and job.priority < Tube.URGENT_BELOW:
+            self.urgent += by
+            job.tube.urgent += by
+        if job.history is not None and job.history.came_from is not None:
+            job.tube.dead += by
+
+    def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
+        """Return the delay of a job in cluster time, and its date or None."""
+        wall_ms = self.core.wall_ms
+        if command.at_ms is not None:
+            return max(0, command.at_ms - wall_ms), command.at_ms
+        return command.delay_ms, wall_ms + command.delay_ms if command.counts_downtime else None
+
+    def make_ready(self, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
+        """Make a job ready after a delay or at a date, whichever comes first.
+
+        Cluster time stands still without a leader. A job that was put while the wall clock was wrong
+        has a wrong delay or a wrong date, but never both.
+        """
+        tube = job.tube
+        if delay_ms <= 0:
+            job.stand_ready()
+            self.step_in(job)
+            self._wake(tube)
+        else:
+            job.stand_delayed(self.core.now_ms + delay_ms)
+            self.step_in(job)
+            self.arm(tube)
+            if at_ms is not None:
+                self.set_date(job, at_ms)
+
+    def bury(self, job: Job) -> None:
+        """Bury a job, after all other buried jobs."""
+        self.burials += 1
+        job.stand_buried(self.burials)
+        self.step_in(job)
+
+    def kick(self, job: Job) -> None:
+        """Make a buried or delayed job ready."""
+        self.step_out(job)
+        job.past.kicks += 1
+        self.emit("kicked", job)
+        self.make_ready(job)
+
+    # Reservations.
+
+    def take(
+        self,
+        tubes: Iterable[Tube],
+        limit: int,
+        session: Session | None,
+        hold_ms: int | None = None,
+    ) -> tuple[Reservation, ...]:
+        """Reserve the first jobs of these tubes, ordered as if they were one."""
+        giving = [tube for tube in tubes if tube.gives]
+        if not giving:
+            return ()
+        if session is not None:
+            # The queue entry of a waiting session is counted until it gets its first job.
+            room = limits.OWNED_PER_SESSION_MAX - session.things
+            limit = min(limit, max(room, 1))
+        taken: list[Reservation] = []
+        size = 0
+        while len(taken) < limit:
+            best: Job | None = None
+            for tube in giving:
+                first = tube.ready.first()
+                if first is not None and (best is None or first.entry < best.entry):
+                    best = first
+            if best is None:
+                break
+            size += len(best.body)
+            if taken and size > limits.RESERVED_BYTES_MAX:
+                break
+            taken.append(self.reserve(best, session, hold_ms))
+        return tuple(taken)
+
+    def reserve(self, job: Job, session: Session | None, hold_ms: int | None = None) -> Reservation:
+        """Reserve a job for `hold_ms`, by default for its TTR."""
+        core, tube = self.core, job.tube
+        lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
+        self.step_out(job)
+        token = core.tokens.next()
+        session_id = None if session is None else session.id
+        hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms)
+        past = job.past
+        past.attempts += 1
+        job.stand_held(hold)
+        self.step_in(job)
+        self.arm_hold(hold)
+        if session is not None:
+            session.took((KIND, tube.name, str(job.id)), token)
+        self.emit("reserved", job, hold)
+        return Reservation(
+            job.id,
+            tube.name,
+            job.body,
+            job.is_text,
+            token,
+            lasts_ms,
+            job.priority,
+            past.attempts,
+            job.key,
+            past.failures,
+            job.dead_letter,
+        )
+
+    def arm_hold(self, hold: Hold) -> None:
+        """Set the timer of a reservation."""
+        self.core.deadlines.arm(JOB_TTR, hold.token, hold)
+
+    def end_hold(self, job: Job) -> Hold:
+        """End the reservation of a job, which is then in no queue."""
+        core, hold = self.core, job.hold
+        assert hold is not None, "the job is not reserved"
+        core.deadlines.disarm(hold)
+        self.step_out(job)
+        job.hold = None
+        session = self.session_of(hold)
+        if session is not None:
+            session.lost((KIND, job.tube.name, str(job.id)))
+        return hold
+
+    def session_of(self, hold: Hold) -> Session | None:
+        """Return the session of a reservation, if it still exists."""
+        return None if hold.session is None else self.core.sessions.owner(hold.session)
+
+    def fail(self, job: Job, failure: Failure, session: Session | None) -> None:
+        """Count a failed attempt, and store its error.
+
+        Args:
+            session: session of the worker, which may have just ended.
+        """
+        worker = failure.worker
+        if worker is None and session is not None:
+            worker = session.name or session.id
+        past = job.past
+        self._weigh(job, -1)
+        past.failures += 1
+        past.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
+        self._weigh(job, 1)
+
+    def give_up(self, job: Job) -> bool:
+        """Move a job to its dead letter tube if too many attempts have failed.
+
+        The job's key becomes free in its former tube. If the dead letter tube cannot be created because
+        of the limit, the job stays and is retried.
+
+        Returns:
+            whether the job was moved. It is ready then.
+        """
+        letter = job.dead_letter
+        if letter is None:
+            return False
+        past = job.past
+        if past.failures < letter.after:
+            return False
+        if letter.tube not in self.tubes and self.core.full("tubes", limits.TUBES_MAX, letter.tube):
+            return False
+        source = job.tube
+        if job.has_live_key:
+            self._forget_key(job)
+        past.came_from = source.name
+        job.dead_letter = None
+        self._weigh(job, -1)
+        job.tube = tube = self.tube(letter.tube)
+        self._weigh(job, 1)
+        tube.total += 1
+        self.emit("dead_lettered", job, came_from=source.name)
+        self.make_ready(job)
+        self.tidy(source)
+        return True
+
+    # Dates.
+
+    def set_date(self, job: Job, at_ms: int) -> None:
+        """Make a delayed job ready soon after this wall time at the latest."""
+        job.at_ms = at_ms
+        self.dates.add(at_ms << ID_BITS | job.id)
+
+    def _forget_date(self, job: Job) -> None:
+        if job.at_ms is not None:
+            self.dates.remove(job.at_ms << ID_BITS | job.id)
+            job.at_ms = None
+
+    def next_date_ms(self) -> int | None:
+        """Return the wall time at which the next job is ready by its date."""
+        if not self.dates:
+            return None
+        at_ms: int = self.dates[0] >> ID_BITS
+        return at_ms + limits.JOB_DATE_MARGIN_MS
+
+    def meet_date(self) -> bool:
+        """Make the first job with a past date ready; return False if there is none."""
+        core, next_ms = self.core, self.next_date_ms()
+        if next_ms is None or next_ms > core.wall_ms:
+            return False
+        if self.due.room(core.tokens.index, limits.JOBS_DUE_PER_ENTRY_MAX) <= 0:
+            return False
+        job = self.jobs[self.dates[0] & ID_MASK]
+        assert job.at_ms is not None
+        compat.set_due(job, core.now_ms - (core.wall_ms - job.at_ms))
+        self.due.count += 1
+        self.step_out(job)
+        self.make_ready(job)
+        self.emit("due", job)
+        return True
+
+    # Timers.
+
+    def arm(self, tube: Tube, *, is_now: bool = False) -> None:
+        """Set the timer of a tube to its first delayed job.
+
+        Args:
+            is_now: the timer can fire in this entry. Otherwise, a job that is already due waits for the
+                next millisecond, because the budget of an entry was used up.
+        """
+        due, first = tube.due, tube.delayed.first()
+        if due is not None:
+            if first is not None and due.entry == first.entry:
+                return
+            self.core.deadlines.disarm(due)
+            tube.due = None
+        if first is not None:
+            at_ms = first.rank if is_now else max(first.rank, self.core.now_ms + 1)
+            tube.due = DelayTimer(tube, first.entry, at_ms)
+            self.core.deadlines.arm(JOB_DUE, first.id, tube.due)
+
+    def _fell_due(self, due: DelayTimer) -> None:
+        """Make the first delayed job of a tube ready, unless the budget of this entry is used up."""
+        tube = due.tube
+        tube.due = None
+        has_room = self.due.room(self.core.tokens.index, limits.JOBS_DUE_PER_ENTRY_MAX) > 0
+        if has_room:
+            self.due.count += 1
+            job = tube.delayed.first()
+            assert job is not None, "the tube has no delayed job"
+            self._count(job, -1)
+            tube.delayed.remove(job)
+            self._forget_date(job)
+            self.make_ready(job)
+            self.emit("due", job)
+        self.arm(tube, is_now=has_room)
+
+    def _ran_out(self, hold: Hold) -> None:
+        """End a reservation whose TTR is exceeded."""
+        job = self.jobs[hold.job]
+        self.end_hold(job)
+        job.past.timeouts += 1
+        self.timeouts += 1
+        lasted_ms = self.core.now_ms - hold.since_ms
+        why = Failure(TIME_TO_RUN_EXCEEDED, f"not finished after {lasted_ms} ms")
+        self.fail(job, why, self.session_of(hold))
+        self.emit("timed_out", job, hold)
+        if not self.give_up(job):
+            self.make_ready(job)
+
+    # Events.
+
+    def emit(
+        self, what: str, job: Job, hold: Hold | None = None, came_from: str | None = None
+    ) -> None:
+        """Emit an event about a job."""
+        more: tuple[tuple[str, Any], ...] = (("job", job.id),)
+        if job.key is not None:
+            more = (*more, ("key", job.key))
+        if came_from is not None:
+            more = (*more, ("came_from", came_from))
+        session, token = (None, 0) if hold is None else (hold.session, hold.token)
+        self.core.events.append(Event(what, KIND, job.tube.name, session, token, more))

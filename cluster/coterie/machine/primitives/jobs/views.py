@@ -1,0 +1,128 @@
+"""Views of jobs and tubes. Their cost does not depend on the number of jobs that they leave out."""
+
+from __future__ import annotations
+
+from coterie.api.jobs import STATES, JobTotals, JobView, TubeView
+from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.tubes import BURIED, DELAYED, READY, RESERVED, Job, JobCounters
+
+_NO_HISTORY = JobCounters()
+
+
+class JobViews:
+    """Read-only access to jobs and tubes."""
+
+    def __init__(self, store: JobStore) -> None:
+        self._store = store
+        self.names = store.tubes
+
+    def job(self, job_id: int, now_ms: int) -> JobView | None:
+        """Return one job."""
+        job = self._store.jobs.get(job_id)
+        return None if job is None else _view(job, now_ms)
+
+    def job_of(self, name: str, key: str, now_ms: int) -> JobView | None:
+        """Return the job of a tube with this key."""
+        tube = self._store.tubes.get(name)
+        job_id = None if tube is None else tube.job_of(key)
+        return None if job_id is None else self.job(job_id, now_ms)
+
+    def jobs(
+        self, name: str, state: str, now_ms: int, *, after: int | None = None, limit: int = 1
+    ) -> list[JobView]:
+        """Return the first jobs of a tube in one state.
+
+        Ready jobs are in the order in which they will be reserved, delayed ones by due time, buried and
+        reserved ones in the order in which that happened.
+
+        Args:
+            after: start after this `entry`, which need not exist.
+        """
+        tube = self._store.tubes.get(name)
+        if tube is None:
+            return []
+        line = tube.lines[STATES.index(state)]
+        return [_view(job, now_ms) for job in line.after(after, limit)]
+
+    def tube(self, name: str, now_ms: int) -> TubeView | None:
+        """Return one tube, or None."""
+        tube = self._store.tubes.get(name)
+        if tube is None:
+            return None
+        waiters, oldest = tube.waiters, tube.ready.oldest(ranks=8)
+        paused_for_ms, resumes_in_ms = tube.paused_for(now_ms)
+        return TubeView(
+            tube=name,
+            ready=len(tube.lines[READY]),
+            delayed=len(tube.lines[DELAYED]),
+            reserved=len(tube.lines[RESERVED]),
+            buried=len(tube.lines[BURIED]),
+            urgent=tube.urgent,
+            waiting=len(waiters),
+            total_jobs=tube.total,
+            deletes=tube.deletes,
+            pauses=tube.pauses,
+            paused_for_ms=paused_for_ms,
+            resumes_in_ms=resumes_in_ms,
+            oldest_wait_ms=max(0, now_ms - waiters[0].since_ms) if waiters else None,
+            dead=tube.dead,
+            oldest_ready_ms=None if oldest is None else max(0, now_ms - oldest.created_ms),
+        )
+
+    def view(self, name: str, now_ms: int) -> TubeView:
+        """Return one tube; an unused tube is empty, not missing."""
+        return self.tube(name, now_ms) or TubeView(name)
+
+    def totals(self) -> JobTotals:
+        """Return the sums over all tubes."""
+        store = self._store
+        return JobTotals(
+            jobs=len(store.jobs),
+            bytes=store.bytes,
+            tubes=len(store.tubes),
+            waiting=store.waiters,
+            ready=store.counts[READY],
+            delayed=store.counts[DELAYED],
+            reserved=store.counts[RESERVED],
+            buried=store.counts[BURIED],
+            urgent=store.urgent,
+            put=store.last_id - store.skipped,
+            timeouts=store.timeouts,
+        )
+
+
+def _view(job: Job, now_ms: int) -> JobView:
+    past = job.history or _NO_HISTORY
+    hold, left_ms = job.hold, 0
+    if hold is not None:
+        left_ms = hold.deadline_ms - now_ms
+    elif job.state == DELAYED:
+        left_ms = job.rank - now_ms
+    return JobView(
+        job=job.id,
+        tube=job.tube.name,
+        state=STATES[job.state],
+        body=job.body,
+        is_text=job.is_text,
+        key=job.key,
+        priority=job.priority,
+        age_ms=max(0, now_ms - job.created_ms),
+        delay_ms=job.delay_ms,
+        ttr_ms=job.ttr_ms,
+        time_left_ms=max(0, left_ms),
+        attempts=past.attempts,
+        failures=past.failures,
+        last_error=past.last_error,
+        timeouts=past.timeouts,
+        releases=past.releases,
+        buries=past.buries,
+        kicks=past.kicks,
+        came_from=past.came_from,
+        dead_letter=job.dead_letter,
+        token=None if hold is None else hold.token,
+        session=None if hold is None else hold.session,
+        reserved_for_ms=None if hold is None else max(0, now_ms - hold.since_ms),
+        due_in_ms=None if job.due_ms is None else job.due_ms - now_ms,
+        at_ms=job.at_ms,
+        entry=job.entry,
+    )

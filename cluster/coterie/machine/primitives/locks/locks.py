@@ -1,0 +1,479 @@
+"""Locks: exclusive or shared, with a fair queue and a fencing token for each grant.
+
+Waiters are in order of priority, then arrival. A request is granted at once only if it is compatible
+with the holders, and no waiter is ahead of it. When the first waiter is granted the lock, compatible
+ones directly after it are, too.
+
+A session that holds the lock in shared mode can upgrade to exclusive mode, under a new token, if there
+are no other holders and waiters. Otherwise the request is refused even if it would wait: two upgrades
+would wait for each other forever. (A session that already waited for exclusive mode when it was
+granted shared mode continues to wait.)
+
+`multilocks.py` has the requests for several locks. Because of these, a free lock can have waiters.
+Source: Gray & Cheriton (leases); Chubby (sequencers); Courtois et al. (readers and writers).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import ClassVar
+
+from msgspec.structs import asdict
+
+from coterie.api import limits
+from coterie.api.locks import (
+    AcquireLock,
+    GrantEnd,
+    LockGranted,
+    LockHeld,
+    LockHolder,
+    LockReleased,
+    LocksGranted,
+    LocksHeld,
+    LockView,
+    LockWaiter,
+    ReleaseLock,
+    mode_of,
+)
+from coterie.api.schema.base import Outcome, QueueFull, Refusal
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import (
+    Blocker,
+    Check,
+    Grant,
+    Primitive,
+    Record,
+    Table,
+    Weighed,
+    row_of,
+    thing_in,
+)
+from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.primitives.locks.multilocks import MultiLocks, not_released
+from coterie.machine.primitives.locks.queries import LockQueries
+from coterie.machine.primitives.locks.records import (
+    KIND,
+    Lock,
+    LockEntry,
+    LockGrant,
+    LockQueueEntry,
+    LockTable,
+    MultiLockWait,
+    is_alone,
+    is_compatible,
+    is_enough,
+    newest,
+    rank_of,
+)
+
+
+class _GrantRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"note": 2}
+
+    name: str
+    session: str
+    token: int
+    shared: bool
+    since_ms: int
+    note: str | None = None
+
+
+class _PlaceRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"note": 2}
+
+    name: str
+    session: str
+    shared: bool
+    priority: int
+    arrival: int
+    since_ms: int
+    note: str | None = None
+
+
+_row_of_place = row_of(_PlaceRecord)
+
+
+class Locks(Primitive):
+    """All locks with holders or waiters. Free locks are not stored."""
+
+    kind = KIND
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._table = LockTable(core)
+        self._by_name = self._table.by_name
+        self.names = self._table.names
+        self.queries = LockQueries(core, self._table)
+        self._several = MultiLocks(core, self._table)
+        self.handlers = {
+            AcquireLock: self.acquire,
+            ReleaseLock: self.release,
+            **self._several.handlers,
+        }
+        self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
+        thing = thing_in(KIND, "name")
+        self.checks = {
+            AcquireLock: Check(thing, self._would_refuse_to_grant),
+            ReleaseLock: Check(thing, self._would_refuse_to_release),
+        }
+        self.tables = (
+            Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
+            self._several.snapshot_table,
+            Table("lock places", _PlaceRecord, self._dump_places, self._load_places),
+        )
+
+    @property
+    def waiters(self) -> int:
+        """Number of entries in all queues; one for several locks counts in each queue."""
+        return self._table.waiters
+
+    # Commands.
+
+    def acquire(self, command: AcquireLock, _: RequestId) -> Outcome | Parked:
+        """Grant the lock, let the request wait, or refuse it.
+
+        A session that holds the lock in this mode or a stronger one gets the same grant. If it waits
+        already, the earlier mode, priority and note remain.
+        """
+        core, name, shared = self._core, command.name, command.shared
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        token = session.owned.get((KIND, name, ""))
+        if token is not None:
+            return self._acquire_again(session, command, token)
+        lock = self._by_name.get(name)
+        place = None if lock is None or lock.places is None else lock.places.get(session.id)
+        if place is None and (refusal := core.no_room(session)) is not None:
+            return refusal
+        if lock is None:
+            if (refusal := core.full("locks", limits.LOCKS_MAX, name)) is not None:
+                return refusal
+            if core.left.by_owner:
+                core.left.forget(core.arrival(session.id, KIND, name)[0])
+            return self._table.grant(self._table.new(name), session, name, shared, command.note)
+        arrival, since_ms = core.arrival(session.id, KIND, name)
+        if place is None:
+            rank = rank_of(lock, command.priority, arrival)
+            if rank == 0 and is_compatible(lock, shared):
+                core.left.forget(arrival)
+                return self._table.grant(lock, session, name, shared, command.note)
+        else:
+            rank = rank_of(lock, place.priority, place.arrival)
+        if command.wait_ms <= 0:
+            return self._table.refusal(lock, name, session.id, rank)
+        if core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        if place is None:
+            if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
+                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
+            place = LockQueueEntry(
+                name, session.id, arrival, since_ms, shared, command.priority, command.note
+            )
+            self._table.enter(lock, place)
+        return core.park(place, command.wait_ms)
+
+    def release(self, command: ReleaseLock, _: RequestId) -> LockReleased | Refusal:
+        """Release the lock, if the session holds it under this token."""
+        core, name, token = self._core, command.name, command.token
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        thing = (KIND, name, "")
+        if session.owned.get(thing) != token:
+            return not_released(self._by_name.get(name), name, session, token)
+        session.lost(thing)
+        self._table.take(name, token, session, "released")
+        core.events.append(Event("released", KIND, name, session.id, token))
+        return LockReleased(name)
+
+    # The interface of primitives.
+
+    def free(self, session: Session, thing: Owned, token: int) -> None:
+        """Release the grant of a session that has ended, or one that is taken by force."""
+        name = thing[1]
+        why: GrantEnd = "expired" if session.has_expired else "closed"
+        self._table.take(
+            name, token, session, "revoked" if self._core.sessions.get(session.id) else why
+        )
+        self._core.events.append(Event("lost", KIND, name, session.id, token))
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the grants of a lock."""
+        lock = self._by_name.get(name)
+        for token, grant in () if lock is None else lock.holders.items():
+            yield Grant(self._core.holder(grant.session), (KIND, name, ""), token)
+
+    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+        """Return whether a session holds a revoked lock, perhaps with the token of an upgrade."""
+        return session.owned.get(thing) in (session.revoked or ())
+
+    def leave(self, place: LockEntry) -> None:
+        """Remove an entry from its queue, or from all its queues."""
+        if isinstance(place, MultiLockWait):
+            self._several.leave(place)
+            return
+        self._table.remove(self._by_name[place.name], place)
+        self._core.unsettle(KIND, place.name)
+
+    def settle(self, name: str) -> None:
+        """Grant the lock to the first waiter, and to compatible ones directly after it."""
+        core, table, lock = self._core, self._table, self._by_name.get(name)
+        while lock is not None and lock.queue:
+            place = lock.queue[0][2]
+            if isinstance(place, MultiLockWait):
+                if not self._several.may_go(place):
+                    break
+            elif not is_compatible(lock, place.shared) and not is_alone(lock, place.session):
+                break
+            session = core.living(place)
+            if session is None:
+                continue  # Its end removed the entry.
+            if isinstance(place, MultiLockWait):
+                self._several.serve(place, session)
+            else:
+                self._serve(lock, place, session)
+        if table.candidates:
+            self._several.serve_candidates()
+        if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
+            table.forget(name)
+
+    def position(self, place: LockEntry) -> int:
+        """Return the position in the queue, from 1; for several queues, the last one."""
+        if isinstance(place, MultiLockWait):
+            return self._several.position(place)
+        return rank_of(self._by_name[place.name], place.priority, place.arrival) + 1
+
+    def too_late(self, place: LockEntry) -> LockHeld | LocksHeld:
+        """Return the refusal of a wait that timed out."""
+        if isinstance(place, MultiLockWait):
+            return self._several.too_late(place)
+        lock = self._by_name[place.name]
+        rank = rank_of(lock, place.priority, place.arrival)
+        return self._table.refusal(lock, place.name, place.session, rank)
+
+    def places(self) -> Iterator[QueueEntry]:
+        """Iterate over the entries of each queue, then those for several locks."""
+        singles = (
+            place
+            for _, lock in self
+            for _, _, place in lock.queue
+            if isinstance(place, LockQueueEntry)
+        )
+        return chain(singles, self._several.places())
+
+    def refusal(self, name: str, session: str) -> Refusal | None:
+        """Return the refusal for exclusive mode and the default priority."""
+        return self._would_refuse_to_grant(AcquireLock(session, name))
+
+    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+        """Return the holders and waiters that block a session.
+
+        Without an entry, this is for exclusive mode and the default priority. All waiters block an
+        upgrade.
+        """
+        lock, owner = self._by_name.get(name), self._core.sessions.get(session)
+        if lock is None or owner is None:
+            return
+        shared = isinstance(place, LockQueueEntry | MultiLockWait) and _is_shared(place, name)
+        own = self._table.own(owner, name)
+        if is_enough(own, shared):
+            return
+        is_new = place is None and own is None
+        rank = (0, self._core.arrival(session, KIND, name)[0])
+        for grant in lock.holders.values():
+            if grant.session != session and not (shared and grant.shared):
+                yield Blocker(grant.session, grant.token, grant.since_ms, None, grant.note)
+        for position, (priority, arrival, other) in enumerate(lock.queue, 1):
+            if other is place or (is_new and (priority, arrival) > rank):
+                return
+            if other.session != session:
+                yield Blocker(other.session, None, other.since_ms, position)
+
+    # Reading.
+
+    def check(self, name: str, token: int) -> tuple[bool, int | None]:
+        """Return whether a current grant has this token, and the token of the newest grant."""
+        lock = self._by_name.get(name)
+        if lock is None or not lock.holders:
+            return False, None
+        return token in lock.holders, newest(lock)
+
+    def view(self, name: str, now_ms: int, most: int | None = None) -> LockView:
+        """Return the state of one lock. Without holders and waiters it is free.
+
+        Args:
+            most: maximum number of holders, and of waiters.
+        """
+        lock = self._by_name.get(name)
+        if lock is None:
+            return LockView(name, None, [], [], 0, None)
+        holders = [
+            LockHolder(
+                grant.session,
+                grant.token,
+                mode_of(grant.shared),
+                max(0, now_ms - grant.since_ms),
+                grant.note,
+            )
+            for grant in islice(lock.holders.values(), most or limits.SHOWN_MAX)
+        ]
+        waiters = [
+            LockWaiter(
+                session=entry.session,
+                mode=mode_of(_is_shared(entry, name)),
+                priority=entry.priority,
+                position=position,
+                waited_ms=max(0, now_ms - entry.since_ms),
+                expires_in_ms=entry.expires_in_ms(now_ms),
+                note=entry.note if isinstance(entry, LockQueueEntry) else None,
+            )
+            for position, (_, _, entry) in enumerate(lock.queue[:most], 1)
+        ]
+        return LockView(
+            name=name,
+            mode=holders[0].mode if holders else None,
+            holders=holders,
+            waiters=waiters,
+            queue_length=len(lock.queue),
+            current_token=newest(lock) if holders else None,
+            more_holders=len(lock.holders) - len(holders),
+        )
+
+    def __iter__(self) -> Iterator[tuple[str, Lock]]:
+        """Iterate in order of name."""
+        return iter(self._table)
+
+    # Implementation.
+
+    def _refresh(self, outcome: LockGranted | LocksGranted) -> Outcome | None:
+        session = self._core.sessions.get(outcome.session)
+        is_held = all(self.check(name, token)[0] for _, name, token in outcome.granted())
+        return outcome if session is not None and is_held else None
+
+    def _acquire_again(self, session: Session, command: AcquireLock, token: int) -> Outcome:
+        name = command.name
+        lock = self._by_name[name]
+        grant = lock.holders[token]
+        if command.shared or not grant.shared:
+            self._core.granted_again(token)
+            return LockGranted(name, session.id, token, grant.shared)
+        if len(lock.holders) == 1 and not lock.queue:
+            return self._table.upgrade(lock, session, token, command.note)
+        arrival, _ = self._core.arrival(session.id, KIND, name)
+        rank = rank_of(lock, command.priority, arrival)
+        return self._table.refusal(lock, name, session.id, rank)
+
+    def _serve(self, lock: Lock, place: LockQueueEntry, session: Session) -> None:
+        table, name = self._table, place.name
+        table.remove(lock, place)
+        if (own := table.own(session, name)) is not None:
+            # It has waited for exclusive mode since before it was granted shared mode.
+            self._core.grant(place, table.upgrade(lock, session, own.token, place.note))
+        else:
+            self._core.grant(place, table.grant(lock, session, name, place.shared, place.note))
+
+    def _would_refuse_to_grant(self, command: AcquireLock) -> Refusal | None:
+        core, name = self._core, command.name
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        lock = self._by_name.get(name)
+        token = session.owned.get((KIND, name, ""))
+        if token is not None:
+            assert lock is not None
+            is_enough = command.shared or not lock.holders[token].shared
+            if is_enough or (len(lock.holders) == 1 and not lock.queue):
+                return None
+        place = None if lock is None or lock.places is None else lock.places.get(session.id)
+        if token is None and place is None and (refusal := core.no_room(session)) is not None:
+            return refusal
+        if lock is None:
+            return core.full("locks", limits.LOCKS_MAX, name)
+        if place is None:
+            arrival, _ = core.arrival(session.id, KIND, name)
+            rank = rank_of(lock, command.priority, arrival)
+            if token is None and rank == 0 and is_compatible(lock, command.shared):
+                return None
+        else:
+            rank = rank_of(lock, place.priority, place.arrival)
+        return self._table.refusal(lock, name, session.id, rank)
+
+    def _would_refuse_to_release(self, command: ReleaseLock) -> Refusal | None:
+        session = self._core.sessions.get(command.session)
+        if session is None:
+            return self._core.gone(command.session)
+        if session.owned.get((KIND, command.name, "")) == command.token:
+            return None
+        lock = self._by_name.get(command.name)
+        return not_released(lock, command.name, session, command.token)
+
+    # Snapshots.
+
+    def _dump_grants(self) -> Weighed:
+        for name, lock in self:
+            for grant in lock.holders.values():
+                yield (
+                    1,
+                    [name, grant.session, grant.token, grant.shared, grant.since_ms, grant.note],
+                )
+
+    def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
+        self._table.history.start_ms = self._core.wall_ms
+        name, newest, is_alone = None, 0, False
+        for record in records:
+            must(name is None or name <= record.name, "locks are not in order of name")
+            if name == record.name:
+                must(newest < record.token, "the grants of a lock are not in order of their tokens")
+                must(record.shared and not is_alone, "an exclusive lock has two holders")
+                lock = self._by_name[record.name]
+            else:
+                lock = self._table.new(record.name)
+            name, newest, is_alone = record.name, record.token, not record.shared
+            restoring.own(record.session, (KIND, record.name, ""), record.token)
+            lock.holders[record.token] = LockGrant(
+                record.session, record.token, record.shared, record.since_ms, record.note
+            )
+
+    def _dump_places(self) -> Weighed:
+        for _, lock in self:
+            for _, _, place in lock.queue:
+                if isinstance(place, LockQueueEntry):
+                    yield 1, _row_of_place(place)
+
+    def _load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+        holders: dict[str, dict[str, LockGrant]] = {}
+        for record in records:
+            place = LockQueueEntry(**asdict(record))
+            lock = self._by_name[record.name]
+            must(
+                lock.places is None or record.session not in lock.places,
+                "a session waits for a lock twice",
+            )
+            if record.name not in holders:
+                holders[record.name] = {grant.session: grant for grant in lock.holders.values()}
+            must(
+                not is_enough(holders[record.name].get(record.session), record.shared),
+                "a session holds a lock and waits for it",
+            )
+            self._table.enter(lock, place)
+            restoring.stand(place)
+        for _, lock in self:
+            head = lock.queue[0][2] if lock.queue else None
+            must(
+                not isinstance(head, LockQueueEntry)
+                or not (is_compatible(lock, head.shared) or is_alone(lock, head.session)),
+                "a waiter could have been granted the lock",
+            )
+        self._several.verify()
+
+
+def _is_shared(place: LockEntry, name: str) -> bool:
+    if isinstance(place, LockQueueEntry):
+        return place.shared
+    return next(shared for own, shared, _ in place.lines if own == name)

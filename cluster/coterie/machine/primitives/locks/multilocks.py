@@ -1,0 +1,339 @@
+"""Requests for several locks in one step: all or none. A waiting request holds none of them.
+
+A request is in the queue of each of its locks, ordered by (priority, arrival) with the same arrival in
+all. It is granted when every lock could be granted to it. Until then, no later request overtakes it,
+even if a lock is free. Because all queues have the same order, two requests cannot block each other.
+
+A lock that the session already holds, in this mode or a stronger one, counts as granted. The request
+stays in the queue of this lock, because the session may release it meanwhile. Upgrades from shared to
+exclusive mode are granted at once or refused, as in `locks.py`.
+Source: Havender (1968): no hold and wait, no deadlock; Courtois et al. (readers and writers).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from operator import attrgetter
+
+from coterie.api import limits
+from coterie.api.locks import (
+    AcquireLocks,
+    GrantedLock,
+    LockGranted,
+    LockHeld,
+    LocksGranted,
+    LocksHeld,
+    LocksReleased,
+    ReleaseLocks,
+)
+from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import Handler, Record, Table, Weighed
+from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.kernel.waits import Parked
+from coterie.machine.primitives.locks.records import (
+    KIND,
+    Lock,
+    LockGrant,
+    LockTable,
+    MultiLockWait,
+    Wants,
+    is_alone,
+    is_compatible,
+    is_enough,
+    newest,
+    rank_of,
+)
+
+
+class _MultiRecord(Record):
+    session: str
+    names: list[str]
+    shared: list[bool]
+    priority: int
+    arrival: int
+    since_ms: int
+
+
+class MultiLocks:
+    """Requests for several locks."""
+
+    def __init__(self, core: Core, table: LockTable) -> None:
+        self._core = core
+        self._table = table
+        # By session and requested locks: a repeated request shares the entry.
+        self._queued: dict[str, dict[Wants, MultiLockWait]] = {}
+        self.handlers: Mapping[type[Command], Handler] = {
+            AcquireLocks: self.acquire,
+            ReleaseLocks: self.release,
+        }
+        self.snapshot_table = Table("lock multis", _MultiRecord, self._dump, self._load)
+
+    # Commands.
+
+    def acquire(self, command: AcquireLocks, _: RequestId) -> Outcome | Parked:
+        """Grant all locks, let the request wait, or refuse it."""
+        core, table = self._core, self._table
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        wants = _merged(command.locks)
+        place = self._queued.get(session.id, {}).get(wants)
+        if place is None:
+            arrival, since_ms = core.arrival(session.id, KIND, *(name for name, _ in wants))
+            rank = (command.priority, arrival)
+            if (refusal := self._no_room(session, wants)) is not None:
+                return refusal
+        else:
+            rank = (place.priority, place.arrival)
+        blocked = [name for name, shared in wants if not self._is_open(session, name, shared, rank)]
+        if not blocked:
+            core.left.forget(rank[1])
+            return self._grant(session, wants)
+        upgrades = any(
+            name in blocked and not shared and table.own(session, name) is not None
+            for name, shared in wants
+        )
+        if command.wait_ms <= 0 or upgrades:
+            return self._refusal(session.id, blocked, rank)
+        if core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        if place is None:
+            if (refusal := self._no_queue(session, wants)) is not None:
+                return refusal
+            lines = tuple(
+                (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
+            )
+            place = MultiLockWait(
+                lines[0][0], session.id, arrival, since_ms, command.priority, lines
+            )
+            self._enter(place)
+        return core.park(place, command.wait_ms)
+
+    def release(self, command: ReleaseLocks, _: RequestId) -> LocksReleased | Refusal:
+        """Release all locks, if the session holds each under its token."""
+        core = self._core
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        tokens = sorted(set(command.locks))
+        for name, token in tokens:
+            if session.owned.get((KIND, name, "")) != token:
+                return not_released(self._table.by_name.get(name), name, session, token)
+        for name, token in tokens:
+            session.lost((KIND, name, ""))
+            self._table.take(name, token, session, "released")
+            core.events.append(Event("released", KIND, name, session.id, token))
+        return LocksReleased(tuple(name for name, _ in tokens))
+
+    # Called by `Locks`.
+
+    def may_go(self, place: MultiLockWait) -> bool:
+        """Return whether all locks of an entry can be granted now."""
+        session = self._core.holder(place.session)
+        return self._may_go(place, lambda name: self._table.own(session, name))
+
+    def serve(self, place: MultiLockWait, session: Session) -> None:
+        """Grant all locks of an entry. The caller has checked `may_go`, and that the session is live."""
+        core, table = self._core, self._table
+        self._remove(place)
+        core.grant(place, self._grant(session, place.wants))
+        for name, _, lock in place.lines:
+            # This may cover a separate request of the session for the lock.
+            single = None if lock.places is None else lock.places.get(session.id)
+            own = table.own(session, name)
+            if single is not None and own is not None and is_enough(own, single.shared):
+                table.remove(lock, single)
+                core.granted_again(own.token)
+                core.grant(single, LockGranted(name, session.id, own.token, own.shared))
+            core.unsettle(KIND, name)
+
+    def serve_candidates(self) -> None:
+        """Grant the locks of entries whose session was granted one of them by another request."""
+        candidates = self._table.candidates
+        while candidates:
+            place = candidates.pop(next(iter(candidates)))
+            if place.is_queued and self.may_go(place):
+                session = self._core.living(place)
+                if session is not None:
+                    self.serve(place, session)
+
+    def leave(self, place: MultiLockWait) -> None:
+        """Remove an entry from all its queues."""
+        self._remove(place)
+        for name in place.names:
+            self._core.unsettle(KIND, name)
+
+    def position(self, place: MultiLockWait) -> int:
+        """Return the last of its positions in the queues of missing locks, from 1."""
+        session = self._core.sessions.owner(place.session)
+        ranks = [
+            rank_of(lock, place.priority, place.arrival)
+            for name, shared, lock in place.lines
+            # A session that is being ended holds nothing any more.
+            if session is None or not is_enough(self._table.own(session, name), shared)
+        ]
+        return 1 + max(ranks, default=0)
+
+    def too_late(self, place: MultiLockWait) -> LocksHeld:
+        """Return the refusal of a wait that timed out."""
+        session = self._core.holder(place.session)
+        rank = (place.priority, place.arrival)
+        blocked = [
+            name for name, shared in place.wants if not self._is_open(session, name, shared, rank)
+        ]
+        # The last missing lock may have been released in this step. Timeouts come first.
+        return self._refusal(session.id, blocked or [place.name], rank)
+
+    def places(self) -> Iterator[MultiLockWait]:
+        """Iterate over the entries, by their first lock and in queue order."""
+        for name, lock in self._table:
+            for _, _, place in lock.queue:
+                if isinstance(place, MultiLockWait) and place.name == name:
+                    yield place
+
+    def verify(self) -> None:
+        """Check, after a load, that no entry waits without need.
+
+        Raises:
+            ValueError: an entry could have been granted.
+        """
+        for place in self.places():
+            own: dict[str, LockGrant] = {}
+            for name, _, lock in place.lines:
+                for grant in lock.holders.values():
+                    if grant.session == place.session:
+                        own[name] = grant
+            must(not self._may_go(place, own.get), "a waiter could have been granted the lock")
+
+    # Implementation.
+
+    def _may_go(self, place: MultiLockWait, own: Callable[[str], LockGrant | None]) -> bool:
+        for name, shared, lock in place.lines:
+            if is_enough(own(name), shared):
+                continue
+            if lock.queue[0][2] is not place or not _fits(lock, place.session, shared):
+                return False
+        return True
+
+    def _is_open(self, session: Session, name: str, shared: bool, rank: tuple[int, int]) -> bool:
+        """Return whether the session holds this lock, or could be granted it at this rank."""
+        lock = self._table.by_name.get(name)
+        if lock is None or is_enough(self._table.own(session, name), shared):
+            return True
+        return rank_of(lock, *rank) == 0 and _fits(lock, session.id, shared)
+
+    def _no_room(self, session: Session, wants: Wants) -> QueueFull | None:
+        core, table = self._core, self._table
+        new = sum((KIND, name, "") not in session.owned for name, _ in wants)
+        if session.things + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
+            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        absent = [name for name, _ in wants if name not in table.by_name]
+        return core.full("locks", limits.LOCKS_MAX, *absent)
+
+    def _no_queue(self, session: Session, wants: Wants) -> QueueFull | None:
+        if len(self._queued.get(session.id, ())) >= limits.MULTI_WAITS_PER_SESSION_MAX:
+            return QueueFull(
+                "waits for several locks of a session", limits.MULTI_WAITS_PER_SESSION_MAX
+            )
+        for name, _ in wants:
+            lock = self._table.by_name.get(name)
+            if lock is not None and len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
+                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
+        return None
+
+    def _grant(self, session: Session, wants: Wants) -> LocksGranted:
+        table = self._table
+        granted = []
+        for name, shared in wants:
+            own = table.own(session, name)
+            if own is not None and is_enough(own, shared):
+                self._core.granted_again(own.token)
+                granted.append(GrantedLock(name, own.token, own.shared))
+                continue
+            lock = table.by_name.get(name) or table.new(name)
+            if own is None:
+                given = table.grant(lock, session, name, shared)
+            else:
+                given = table.upgrade(lock, session, own.token)
+            granted.append(GrantedLock(name, given.token, shared))
+        return LocksGranted(tuple(granted), session.id)
+
+    def _refusal(self, session: str, blocked: list[str], rank: tuple[int, int]) -> LocksHeld:
+        name = blocked[0]
+        lock = self._table.by_name[name]
+        held: LockHeld = self._table.refusal(lock, name, session, rank_of(lock, *rank))
+        return LocksHeld(held, tuple(blocked))
+
+    def _enter(self, place: MultiLockWait) -> None:
+        self._queued.setdefault(place.session, {})[place.wants] = place
+        place.is_queued = True
+        for _, _, lock in place.lines:
+            self._table.enter(lock, place)
+
+    def _remove(self, place: MultiLockWait) -> None:
+        place.is_queued = False
+        of_session = self._queued[place.session]
+        del of_session[place.wants]
+        if not of_session:
+            del self._queued[place.session]
+        for _, _, lock in place.lines:
+            self._table.remove(lock, place)
+
+    # Snapshots.
+
+    def _dump(self) -> Weighed:
+        for place in self.places():
+            names = [name for name, _, _ in place.lines]
+            shared = [shared for _, shared, _ in place.lines]
+            yield (
+                1 + len(names),
+                [place.session, names, shared, place.priority, place.arrival, place.since_ms],
+            )
+
+    def _load(self, records: Iterable[_MultiRecord], restoring: Restoring) -> None:
+        table = self._table
+        places: list[MultiLockWait] = []
+        for record in records:
+            wants = tuple(zip(record.names, record.shared, strict=False))
+            must(len(record.names) == len(record.shared) > 0, "a queue entry has no locks or modes")
+            must(wants == _merged(wants), "the locks of a queue entry are not in order of name")
+            lines = tuple(
+                (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
+            )
+            place = MultiLockWait(
+                lines[0][0], record.session, record.arrival, record.since_ms, record.priority, lines
+            )
+            places.append(place)
+            restoring.stand(place)
+        # The entries of a session are served in order of arrival.
+        for place in sorted(places, key=attrgetter("arrival")):
+            must(
+                place.wants not in self._queued.get(place.session, {}),
+                "a session waits for the same locks twice",
+            )
+            self._enter(place)
+
+
+def not_released(
+    lock: Lock | None, name: str, session: Session, token: int
+) -> NotHolder | StaleToken:
+    """Return why a session cannot release a lock under this token."""
+    if lock is None or not lock.holders or token in lock.holders:
+        return NotHolder(name, session.id)
+    return StaleToken(name, token, newest(lock))
+
+
+def _fits(lock: Lock, session: str, shared: bool) -> bool:
+    return is_compatible(lock, shared) or is_alone(lock, session)
+
+
+def _merged(locks: Iterable[tuple[str, bool]]) -> Wants:
+    """Return each name once, in its stronger mode, sorted."""
+    wants: dict[str, bool] = {}
+    for name, shared in locks:
+        wants[name] = shared and wants.get(name, True)
+    return tuple(sorted(wants.items()))

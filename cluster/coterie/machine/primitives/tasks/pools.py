@@ -1,0 +1,429 @@
+"""Data structures of tasks: pools, tasks, runs, and workers.
+
+A pool has tasks, and a task has runs. A run is free or held by one worker: a session that has joined the
+pool.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import ClassVar, Final
+
+from sortedcontainers import SortedList
+
+from coterie.api import limits
+from coterie.api.failures import LastError
+from coterie.api.tasks import (
+    BLOCKED,
+    DELAYED,
+    FAILED,
+    FREE,
+    HELD,
+    AssignedTask,
+    LastRun,
+    RunState,
+    Schedule,
+    SlotRequest,
+)
+from coterie.machine.kernel.deadlines import DISARMED
+from coterie.machine.kernel.sessions import Owned
+from coterie.machine.kernel.waits import QueueEntry
+
+KIND = "task"
+
+_STATES: Final = (FREE, HELD, DELAYED, FAILED, BLOCKED)
+_ACTIVE: Final = (FREE, HELD)
+"""States of runs that count for the shares."""
+
+_PARTS: Final = 10**12
+"""Parts of one run, to compute fractions with integers."""
+
+_ALL: Final = (None,)
+"""The key in `Pool.awaited` of workers that can do all tasks."""
+
+_LOOKED_AT_MAX: Final = 100
+"""Limit of runs that are checked for a worker beyond its share, and of workers that could take them."""
+
+
+@dataclass(slots=True, eq=False)
+class Slot:
+    """The next slot of a task: a timer in wall time.
+
+    Attributes:
+        due_ms: `slot_ms` with its jitter.
+        deadline_ms: `due_ms` while the timer is set.
+    """
+
+    task: Task
+    slot_ms: int
+    due_ms: int
+    deadline_ms: int
+
+
+@dataclass(slots=True, eq=False)
+class TaskTiming:
+    """The schedule of a task and its progress.
+
+    Attributes:
+        revision: unique number of the request for the next slot.
+        after_ms: the next slot is after this wall time.
+        seen_ms: wall time at which the next slot was requested or set.
+        ran_ms: the last slot that was run.
+        slot: None while it is requested, while paused, and after the last one.
+        is_over: there are no more slots.
+        buffered_ms: a slot that waits for the current run to end.
+        fired, skipped, missed: numbers of slots; a manual run counts as a slot.
+    """
+
+    schedule: Schedule
+    paused: bool
+    revision: int
+    after_ms: int
+    seen_ms: int
+    ran_ms: int = 0
+    slot: Slot | None = None
+    is_over: bool = False
+    buffered_ms: int | None = None
+    fired: int = 0
+    skipped: int = 0
+    missed: int = 0
+
+    @property
+    def is_wanting(self) -> bool:
+        """Whether the next slot is requested from the leader."""
+        return not self.paused and self.slot is None and not self.is_over
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """One run of a task.
+
+    Attributes:
+        number: position in the queue of the pool.
+        slot_ms: wall time for which it is scheduled; None without a schedule.
+        state: see `RunView`.
+        session: the holder, or None.
+        token: token of the current grant, or of the last one while delayed; else 0.
+        since_ms: cluster time of the current grant; else 0.
+        deadline_ms: cluster time of the next attempt while delayed; else DISARMED.
+        attempts, failures: number of grants, and of those that failed.
+    """
+
+    task: Task
+    number: int
+    slot_ms: int | None
+    state: RunState = BLOCKED
+    session: str | None = None
+    token: int = 0
+    since_ms: int = 0
+    deadline_ms: int = DISARMED
+    attempts: int = 0
+    failures: int = 0
+
+    @property
+    def due_ms(self) -> int | None:
+        """Cluster time of the next attempt; None unless delayed."""
+        return None if self.deadline_ms == DISARMED else self.deadline_ms
+
+    @property
+    def thing(self) -> Owned:
+        """The run among the objects of its holder. The number is unique, unlike the id of the task."""
+        return KIND, self.task.pool.name, f"{self.task.id}#{self.number}"
+
+
+@dataclass(slots=True, eq=False)
+class Task:
+    """One task.
+
+    Attributes:
+        is_renewed: the data changed while the task was held, so it must run again.
+        runs: in order of number. Never empty without a schedule.
+        timing: None without a schedule.
+        max_failures: failed attempts after which a run is given up; 0: no limit.
+        last_error: error of the last failed attempt.
+        last_run: the last attempt that ended while it had a schedule.
+    """
+
+    pool: Pool
+    id: str
+    data: bytes | None
+    is_text: bool | None
+    is_renewed: bool = False
+    max_failures: int = 0
+    last_error: LastError | None = None
+    last_run: LastRun | None = None
+    runs: list[Run] = field(default_factory=list)
+    timing: TaskTiming | None = None
+
+    @property
+    def wanted(self) -> SlotRequest:
+        """The request for the next slot."""
+        timing = self.timing
+        assert timing is not None
+        return SlotRequest(
+            self.pool.name, self.id, timing.revision, timing.schedule, timing.after_ms
+        )
+
+    def handed(self, run: Run) -> AssignedTask:
+        """Return a run as its worker gets it."""
+        return AssignedTask(
+            self.id, self.data, self.is_text, run.token, run.slot_ms, run.attempts, run.failures
+        )
+
+
+@dataclass(slots=True, eq=False)
+class WorkerQueueEntry(QueueEntry):
+    """A waiting worker.
+
+    Attributes:
+        only: ids of the tasks that it can do; None: all.
+    """
+
+    kind: ClassVar[str] = KIND
+
+    session: str
+    only: dict[str, None] | None = None
+
+
+@dataclass(slots=True, eq=False)
+class PoolWorker:
+    """A session that works in a pool.
+
+    Attributes:
+        token: of its joining.
+        held: runs by number, in order of grant.
+        limit: maximum number of runs held, from its last request; None: its share.
+        only: ids of the tasks that it can do; None: all.
+    """
+
+    session: str
+    token: int
+    since_ms: int
+    limit: int | None = None
+    held: dict[int, Run] = field(default_factory=dict)
+    only: dict[str, None] | None = None
+
+    def can_do(self, run: Run) -> bool:
+        """Return whether the worker can do the task of a run."""
+        return self.only is None or run.task.id in self.only
+
+
+@dataclass(slots=True, eq=False)
+class Pool:
+    """One pool.
+
+    Attributes:
+        cap: maximum number of runs per worker; 0: its share.
+        give_back: whether a worker loses runs that are over its share.
+        last_number: number of the newest run.
+        ids: ids of the tasks, sorted.
+        runs: by number, in order.
+        free: numbers of free runs, sorted. The oldest is assigned first.
+        counts: number of runs by state.
+        workers: by session, in order of joining.
+        named: number of workers by task that they name in `only`; `mentions` is the sum.
+        selective: number of workers with an `only`.
+        line: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
+        places: queue entries by session.
+        awaited: (arrival, entry) by task that the worker can do; None: all.
+        fresh: numbers of runs that became free since waiting workers were served, sorted.
+    """
+
+    name: str
+    cap: int = 0
+    give_back: bool = False
+    last_number: int = 0
+    tasks: dict[str, Task] = field(default_factory=dict)
+    ids: SortedList[str] = field(default_factory=SortedList)
+    runs: dict[int, Run] = field(default_factory=dict)
+    free: SortedList[int] = field(default_factory=SortedList)
+    counts: dict[RunState, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
+    workers: dict[str, PoolWorker] = field(default_factory=dict)
+    named: dict[str, int] = field(default_factory=dict)
+    mentions: int = 0
+    selective: int = 0
+    line: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
+    places: dict[str, WorkerQueueEntry] = field(default_factory=dict)
+    awaited: dict[str | None, list[tuple[int, WorkerQueueEntry]]] = field(default_factory=dict)
+    fresh: SortedList[int] = field(default_factory=SortedList)
+
+    def may_name(self, worker: PoolWorker | None, only: Collection[str] | None) -> bool:
+        """Return whether the `only` of a worker is within the limit of the pool."""
+        before = 0 if worker is None or worker.only is None else len(worker.only)
+        after = 0 if only is None else len(only)
+        return after <= before or self.mentions - before + after <= limits.TASKS_NAMED_PER_POOL_MAX
+
+    def set_only(self, worker: PoolWorker, only: Iterable[str] | None) -> None:
+        """Set which tasks a worker can do; None: all."""
+        if worker.only is only:
+            return
+        if worker.only is not None:
+            self.selective -= 1
+            self.mentions -= len(worker.only)
+            for id in worker.only:
+                self.named[id] -= 1
+                if not self.named[id]:
+                    del self.named[id]
+        worker.only = None if only is None else dict.fromkeys(only)
+        if worker.only is not None:
+            self.selective += 1
+            self.mentions += len(worker.only)
+            for id in worker.only:
+                self.named[id] = self.named.get(id, 0) + 1
+
+    def able(self, id: str) -> int:
+        """Return the number of workers that can do a task."""
+        return len(self.workers) - self.selective + self.named.get(id, 0)
+
+    def has_work_for(self, only: Iterable[str] | None) -> bool:
+        """Return whether a run is free that a worker can do."""
+        return bool(self.free) if only is None else any(True for _ in self._free_of(only))
+
+    def _free_of(self, only: Iterable[str]) -> Iterator[int]:
+        for id in only:
+            task = self.tasks.get(id)
+            if task is not None:
+                for run in task.runs:
+                    if run.state == FREE:
+                        yield run.number
+
+    # Shares.
+
+    @property
+    def share(self) -> int:
+        """Fair share of a worker that can do all tasks, rounded up."""
+        return self._capped(-(-self._active // max(1, len(self.workers))))
+
+    @property
+    def _active(self) -> int:
+        return self.counts[FREE] + self.counts[HELD]
+
+    def _capped(self, count: int) -> int:
+        return min(count, self.cap) if self.cap else count
+
+    def share_of(self, worker: PoolWorker) -> int:
+        """Return the fair share of a worker, rounded up.
+
+        Each run counts in equal parts for all workers that can do it.
+        """
+        if not self.selective:
+            return self.share
+        parts = counted = 0
+        for id in self.named if worker.only is None else worker.only:
+            task = self.tasks.get(id)
+            if task is not None:
+                active = sum(run.state in _ACTIVE for run in task.runs)
+                counted += active
+                parts += active * _PARTS // self.able(id)
+        if worker.only is None:
+            parts += (self._active - counted) * _PARTS // (len(self.workers) - self.selective)
+        return self._capped(-(-parts // _PARTS))
+
+    def next_for(self, worker: PoolWorker, room: int) -> list[Run]:
+        """Return the runs that a worker gets now, oldest first, at most `room`.
+
+        It gets its share. If some workers cannot do all tasks, it also gets runs beyond its share that no
+        worker with fewer runs can do.
+        """
+        held = len(worker.held)
+        most = self._capped(min(limits.TASKS_PER_WORKER_MAX, held + room))
+        if worker.limit is not None:
+            most = min(most, worker.limit)
+        if held >= most:
+            return []
+        if worker.only is None:
+            free: Iterable[int] = self.free
+        else:
+            free = sorted(self._free_of(worker.only))
+        candidates = iter(free)
+        share = max(0, min(most, self.share_of(worker)) - held)
+        found = [self.runs[number] for number in islice(candidates, share)]
+        if self.selective:
+            for number in islice(candidates, _LOOKED_AT_MAX):
+                if held + len(found) >= most:
+                    break
+                run = self.runs[number]
+                if not self._is_for_others(run, worker, held + len(found)):
+                    found.append(run)
+        return found
+
+    def _is_for_others(self, run: Run, worker: PoolWorker, held: int) -> bool:
+        """Return whether another worker that can do a run holds less than `held`."""
+        return self.able(run.task.id) > 1 and any(
+            len(other.held) < held and other.can_do(run) and other is not worker
+            for other in self.workers.values()
+        )
+
+    def surplus_of(self, worker: PoolWorker) -> list[Run]:
+        """Return the runs that a worker should give back, newest grants first.
+
+        These are runs over its share that are also over the cap, or that later workers have room for.
+        """
+        held, share = len(worker.held), self.share_of(worker)
+        found: list[Run] = []
+        if held <= share:
+            return found
+        newcomers = self._newcomers(next(iter(worker.held.values())).token)
+        for run in islice(reversed(worker.held.values()), held - share):
+            room = held if 0 < self.cap < held - len(found) else 0
+            for other, others_room in newcomers:
+                if room > len(found):
+                    break
+                if other.token > run.token and other.can_do(run):
+                    room += others_room
+            if room > len(found):
+                found.append(run)
+        return found
+
+    def _newcomers(self, token: int) -> list[tuple[PoolWorker, int]]:
+        """Return the workers that joined after a grant and have room for more runs than are free."""
+        found: list[tuple[PoolWorker, int]] = []
+        common = None
+        for worker in reversed(self.workers.values()):
+            if worker.token < token or len(found) == _LOOKED_AT_MAX:
+                break
+            if worker.only is None:
+                # All workers that can do everything have the same share.
+                common = most = self.share_of(worker) if common is None else common
+                free = len(self.free)
+            else:
+                most = self.share_of(worker)
+                free = sum(1 for _ in self._free_of(worker.only))
+            if worker.limit is not None:
+                most = min(most, worker.limit)
+            if (room := most - len(worker.held) - free) > 0:
+                found.append((worker, room))
+        return found
+
+    # Waiting workers.
+
+    def enter(self, place: WorkerQueueEntry) -> None:
+        """Add a waiting worker to the queue."""
+        entry = (place.arrival, place)
+        place.only = self.workers[place.session].only
+        self.places[place.session] = place
+        insort(self.line, entry)
+        for id in _ALL if place.only is None else place.only:
+            insort(self.awaited.setdefault(id, []), entry)
+
+    def exit(self, place: WorkerQueueEntry) -> None:
+        """Remove a waiting worker from the queue."""
+        del self.line[self.rank(place)]
+        del self.places[place.session]
+        for id in _ALL if place.only is None else place.only:
+            waiting = self.awaited[id]
+            del waiting[bisect_left(waiting, (place.arrival,))]
+            if not waiting:
+                del self.awaited[id]
+
+    def rank(self, place: WorkerQueueEntry) -> int:
+        """Return the number of waiters ahead."""
+        return bisect_left(self.line, (place.arrival,))
+
+    def first_for(self, run: Run) -> WorkerQueueEntry | None:
+        """Return the first waiting worker that can do a run, or None."""
+        first = [waiting[0] for id in (None, run.task.id) if (waiting := self.awaited.get(id))]
+        return min(first)[1] if first else None

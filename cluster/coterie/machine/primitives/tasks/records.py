@@ -1,0 +1,338 @@
+"""Tasks in a snapshot: the records, and their checks when a snapshot is loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from operator import attrgetter
+from typing import TYPE_CHECKING, ClassVar
+
+from coterie.api.failures import LastError
+from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import TASK_RETRY
+from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of, weight_of
+from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.primitives.tasks.pools import (
+    KIND,
+    Pool,
+    PoolWorker,
+    Run,
+    Task,
+    TaskTiming,
+    WorkerQueueEntry,
+)
+from coterie.machine.primitives.tasks.stopping import PendingStop
+
+if TYPE_CHECKING:
+    from coterie.machine.primitives.tasks.tasks import Tasks
+
+
+class _PoolRecord(Record):
+    name: str
+    cap: int
+    give_back: bool
+    last_number: int
+
+
+class _WorkerRecord(Record):
+    pool: str
+    session: str
+    token: int
+    since_ms: int
+    limit: int | None
+    only: list[str] | None
+
+
+class _TaskRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"last_run": 2}
+
+    pool: str
+    id: str
+    data: bytes | None
+    is_text: bool | None
+    is_renewed: bool
+    max_failures: int
+    last_error: LastError | None
+    last_run: LastRun | None = None
+
+
+class _TimingRecord(Record):
+    pool: str
+    id: str
+    schedule: Schedule
+    paused: bool
+    revision: int
+    after_ms: int
+    seen_ms: int
+    ran_ms: int
+    slot_ms: int | None
+    due_ms: int | None
+    is_over: bool
+    buffered_ms: int | None
+    fired: int
+    skipped: int
+    missed: int
+
+
+class _RunRecord(Record):
+    pool: str
+    id: str
+    number: int
+    slot_ms: int | None
+    session: str | None
+    token: int
+    since_ms: int
+    state: RunState
+    due_ms: int | None
+    attempts: int
+    failures: int
+
+
+class _PlaceRecord(Record):
+    pool: str
+    session: str
+    arrival: int
+    since_ms: int
+
+
+class _StopRecord(Record):
+    pool: str
+    id: str
+    session: str
+    token: int
+    own: int
+
+
+_row_of_task = row_of(_TaskRecord, pool="pool.name")
+_row_of_run = row_of(_RunRecord, pool="task.pool.name", id="task.id")
+
+
+def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
+    """Return the tables of tasks in a snapshot."""
+    rows = _Rows(tasks, core)
+    return (
+        Table("pools", _PoolRecord, rows.dump_pools, rows.load_pools),
+        Table("pool workers", _WorkerRecord, rows.dump_workers, rows.load_workers),
+        Table("tasks", _TaskRecord, rows.dump_tasks, rows.load_tasks),
+        Table("task timings", _TimingRecord, rows.dump_timings, rows.load_timings),
+        Table("task runs", _RunRecord, rows.dump_runs, rows.load_runs),
+        Table("tasks to stop", _StopRecord, rows.dump_stops, rows.load_stops),
+        Table("task places", _PlaceRecord, rows.dump_places, rows.load_places),
+    )
+
+
+class _Rows:
+    def __init__(self, tasks: Tasks, core: Core) -> None:
+        self._tasks = tasks
+        self._pools = tasks.pools
+        self._core = core
+
+    def dump_pools(self) -> Weighed:
+        for pool in self._pools.values():
+            yield 1, [pool.name, pool.cap, pool.give_back, pool.last_number]
+
+    def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "pools", "name"):
+            must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
+            self._pools[record.name] = Pool(
+                record.name, record.cap, record.give_back, record.last_number
+            )
+
+    def dump_workers(self) -> Weighed:
+        for pool in self._pools.values():
+            for worker in pool.workers.values():
+                only = None if worker.only is None else list(worker.only)
+                weight = weight_of(0 if only is None else sum(len(id) for id in only))
+                row = [pool.name, worker.session, worker.token, worker.since_ms, worker.limit, only]
+                yield weight, row
+
+    def load_workers(self, records: Iterable[_WorkerRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "workers", "pool", "token"):
+            pool = self._pools[record.pool]
+            must(record.session not in pool.workers, "a session works in a pool twice")
+            restoring.own(record.session, (KIND, pool.name, ""), record.token)
+            worker = PoolWorker(record.session, record.token, record.since_ms, record.limit)
+            pool.workers[record.session] = worker
+            pool.set_only(worker, record.only)
+            self._tasks.workers += 1
+
+    def dump_tasks(self) -> Weighed:
+        for pool in self._pools.values():
+            for id in pool.ids:
+                task = pool.tasks[id]
+                error = task.last_error
+                size = 0 if task.data is None else len(task.data)
+                size += 0 if error is None else len(error.message)
+                yield weight_of(size), _row_of_task(task)
+
+    def load_tasks(self, records: Iterable[_TaskRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "tasks", "pool", "id"):
+            pool = self._pools[record.pool]
+            pool.tasks[record.id] = Task(
+                pool,
+                record.id,
+                record.data,
+                record.is_text,
+                record.is_renewed,
+                record.max_failures,
+                record.last_error,
+                record.last_run,
+            )
+            self._tasks.tasks += 1
+        for pool in self._pools.values():
+            # At once: a million of them one by one take seconds.
+            pool.ids.update(pool.tasks)
+
+    def dump_timings(self) -> Weighed:
+        for pool in self._pools.values():
+            for id in pool.ids:
+                timing = pool.tasks[id].timing
+                if timing is not None:
+                    slot = timing.slot
+                    yield (
+                        2,
+                        [
+                            pool.name,
+                            id,
+                            list(timing.schedule),
+                            timing.paused,
+                            timing.revision,
+                            timing.after_ms,
+                            timing.seen_ms,
+                            timing.ran_ms,
+                            None if slot is None else slot.slot_ms,
+                            None if slot is None else slot.due_ms,
+                            timing.is_over,
+                            timing.buffered_ms,
+                            timing.fired,
+                            timing.skipped,
+                            timing.missed,
+                        ],
+                    )
+
+    def load_timings(self, records: Iterable[_TimingRecord], restoring: Restoring) -> None:
+        revisions: set[int] = set()
+        for record in in_order(records, "timings", "pool", "id"):
+            restoring.token(record.revision)
+            must(record.revision not in revisions, "two schedules have the same revision")
+            revisions.add(record.revision)
+            task = self._pools[record.pool].tasks[record.id]
+            timing = task.timing = TaskTiming(
+                record.schedule,
+                record.paused,
+                record.revision,
+                record.after_ms,
+                record.seen_ms,
+                record.ran_ms,
+                None,
+                record.is_over,
+                record.buffered_ms,
+                record.fired,
+                record.skipped,
+                record.missed,
+            )
+            must(
+                (record.slot_ms is None) == (record.due_ms is None),
+                "a slot has only one of its times",
+            )
+            if record.slot_ms is not None and record.due_ms is not None:
+                must(not (record.paused or record.is_over), "a schedule at rest has a slot")
+                must(
+                    record.after_ms < record.slot_ms <= record.due_ms,
+                    "a slot is not after the last one",
+                )
+                self._tasks.slots.arm(task, timing, record.slot_ms, record.due_ms)
+            self._tasks.slots.restore(task)
+
+    def dump_runs(self) -> Weighed:
+        for pool in self._pools.values():
+            for run in pool.runs.values():
+                yield 1, _row_of_run(run)
+
+    def load_runs(self, records: Iterable[_RunRecord], restoring: Restoring) -> None:
+        held: list[Run] = []
+        for record in in_order(records, "runs", "pool", "number"):
+            pool = self._pools[record.pool]
+            must(record.number <= pool.last_number, "a run's number was never given")
+            task = pool.tasks[record.id]
+            run = Run(task, record.number, record.slot_ms)
+            task.runs.append(run)
+            pool.runs[run.number] = run
+            run.attempts, run.failures = record.attempts, record.failures
+            must(not run.failures > run.attempts, "more attempts failed than there were")
+            run.state = record.state
+            pool.counts[run.state] += 1
+            self._tasks.runs.failed += run.state == FAILED
+            must(
+                (run.state == HELD) == (record.session is not None),
+                "a run that is not held has a session, or a held one has none",
+            )
+            must(
+                (run.state == DELAYED) == (record.due_ms is not None),
+                "a run that is not delayed has a due time, or a delayed one has none",
+            )
+            if record.due_ms is not None:
+                restoring.token(record.token)
+                run.token, run.deadline_ms = record.token, record.due_ms
+                self._core.deadlines.arm(TASK_RETRY, run.token, run)
+            elif record.session is None:
+                must((record.token, record.since_ms) == (0, 0), "a free run has a grant")
+            else:
+                restoring.own(record.session, run.thing, record.token)
+                run.session, run.token = record.session, record.token
+                run.since_ms = record.since_ms
+                held.append(run)
+        for run in sorted(held, key=attrgetter("token")):
+            assert run.session is not None
+            worker = run.task.pool.workers[run.session]
+            must(worker.token < run.token, "a grant is older than its worker")
+            worker.held[run.number] = run
+        for pool in self._pools.values():
+            pool.free.update(run.number for run in pool.runs.values() if run.state == FREE)
+            for task in pool.tasks.values():
+                _check(task)
+
+    def dump_stops(self) -> Weighed:
+        for stop in self._tasks.runs.stopping:
+            yield 1, list(stop)
+
+    def load_stops(self, records: Iterable[_StopRecord], restoring: Restoring) -> None:
+        stopping = self._tasks.runs.stopping
+        for record in records:
+            restoring.token(record.token)
+            stop = PendingStop(record.pool, record.id, record.session, record.token, record.own)
+            must(stopping.add(stop), "a session has to stop a task twice")
+            restoring.own(stop.session, stop.thing, stop.own)
+        for pool in self._pools.values():
+            for run in pool.runs.values():
+                if run.state == FREE:
+                    must(not stopping.has(pool.name, run.task.id), "a task is free too early")
+
+    def dump_places(self) -> Weighed:
+        for pool in self._pools.values():
+            for _, place in pool.line:
+                yield 1, [pool.name, place.session, place.arrival, place.since_ms]
+
+    def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "places", "pool", "arrival"):
+            pool = self._pools[record.pool]
+            worker = pool.workers[record.session]
+            must(record.session not in pool.places, "a session waits for a pool twice")
+            must(not worker.held, "a worker waits although it holds tasks")
+            must(not pool.has_work_for(worker.only), "a worker waits although a task is free")
+            must(worker.limit is None or worker.limit > 0, "a waiting worker has a limit of 0")
+            place = WorkerQueueEntry(pool.name, record.session, record.arrival, record.since_ms)
+            pool.enter(place)
+            restoring.stand(place)
+
+
+def _check(task: Task) -> None:
+    timing = task.timing
+    if timing is None:
+        must(bool(task.runs), "a task without a schedule has no run")
+    else:
+        must(
+            timing.buffered_ms is None or timing.paused or bool(task.runs),
+            "a slot is buffered although no run is in progress",
+        )
+        must(SKIP <= timing.schedule.overlap <= ALLOW, "unknown overlap rule")

@@ -1,0 +1,225 @@
+"""Runs of tasks: offered, held, released, retried and given up. Only this module changes their state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coterie.api.failures import Failure, LastError
+from coterie.api.tasks import BLOCKED, DELAYED, FAILED, FREE, HELD, LastRun, RunState
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import TASK_RETRY
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task
+from coterie.machine.primitives.tasks.stopping import PendingStop, PendingStops
+
+
+class Runs:
+    """Changes the runs of all pools.
+
+    Attributes:
+        stopping: sessions that may still work on a removed task.
+        failed: number of runs that were given up.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.stopping = PendingStops()
+        self.failed = 0
+
+    def add(self, task: Task, slot_ms: int | None, *, by_hand: bool = False) -> None:
+        """Create a run at the end of the queue."""
+        pool = task.pool
+        pool.last_number += 1
+        run = Run(task, pool.last_number, slot_ms)
+        pool.runs[run.number] = run
+        pool.counts[run.state] += 1
+        task.runs.append(run)
+        self.offer(run, by_hand=by_hand)
+
+    def offer(self, run: Run, *, by_hand: bool = False) -> None:
+        """Make a run free, unless its task is blocked.
+
+        Args:
+            by_hand: the run was requested by a client, so a paused schedule does not block it.
+        """
+        task, pool = run.task, run.task.pool
+        is_paused = task.timing is not None and task.timing.paused and not by_hand
+        if is_paused or self.stopping.has(pool.name, task.id):
+            self._set(run, BLOCKED)
+            return
+        self._set(run, FREE)
+        if pool.line:
+            if not pool.fresh:
+                self._core.unsettle(KIND, pool.name)
+            pool.fresh.add(run.number)
+
+    def hold_back(self, task: Task) -> None:
+        """Block the free runs of a task."""
+        for run in task.runs:
+            if run.state == FREE:
+                self._set(run, BLOCKED)
+
+    def unblock(self, task: Task) -> None:
+        """Make the blocked runs of a task free, unless something else blocks them."""
+        for run in task.runs:
+            if run.state == BLOCKED:
+                self.offer(run)
+
+    def retry(self, task: Task, *states: RunState, by_hand: bool = False) -> bool:
+        """Make the runs of a task in these states free. Return False if there are none.
+
+        The counters of failed runs start again.
+        """
+        found = [run for run in task.runs if run.state in states]
+        for run in found:
+            if run.state == FAILED:
+                run.attempts = run.failures = 0
+            self._core.deadlines.disarm(run)
+            run.token = 0
+            self.offer(run, by_hand=by_hand)
+        return bool(found)
+
+    def due(self, run: Run) -> None:
+        """Make a run free whose delay has passed."""
+        run.token = 0
+        self.offer(run)
+
+    def end(self, run: Run, what: str) -> None:
+        """Remove a run. `what` is the event for its holder."""
+        task, pool = run.task, run.task.pool
+        if run.session is not None:
+            self._drop(run, what)
+        self._core.deadlines.disarm(run)
+        self._set(run, BLOCKED)
+        pool.counts[BLOCKED] -= 1
+        del pool.runs[run.number]
+        task.runs.remove(run)
+
+    # Workers and their runs.
+
+    def grant(self, run: Run, worker: PoolWorker, session: Session) -> None:
+        """Assign a free run to a worker."""
+        core = self._core
+        self._set(run, HELD)
+        run.token = core.tokens.next()
+        run.session = session.id
+        run.since_ms = core.now_ms
+        run.attempts += 1
+        run.task.is_renewed = False
+        worker.held[run.number] = run
+        session.took(run.thing, run.token)
+        self._emit("granted", run, session.id, run.token)
+
+    def free(self, run: Run, what: str) -> None:
+        """Take a run from its holder and make it free, at its old position in the queue."""
+        self._drop(run, what)
+        self.offer(run)
+
+    def lose(self, run: Run, session: Session, token: int, failure: Failure | None) -> None:
+        """Make the run of an ended session free. With a `failure`, the attempt has failed."""
+        self._let_go(run, session, "lost")
+        self._emit("lost", run, session.id, token)
+        if failure is None or not self._fail(run, failure, session, False):
+            self.offer(run)
+
+    def hand_back(
+        self, run: Run, session: Session, delay_ms: int, failure: Failure | None, final: bool
+    ) -> None:
+        """Return a released run to the end of the queue.
+
+        Args:
+            delay_ms: time until the run is free. Ignored if the task has new data.
+            failure: why the attempt failed, if it did.
+            final: give the run up.
+        """
+        token = run.token
+        self._drop(run, "released")
+        self._to_the_end(run)
+        if failure is not None and self._fail(run, failure, session, final):
+            return
+        if delay_ms and not run.task.is_renewed:
+            self._set(run, DELAYED)
+            run.token = token
+            run.deadline_ms = self._core.now_ms + delay_ms
+            self._core.deadlines.arm(TASK_RETRY, token, run)
+        else:
+            self.offer(run)
+
+    def revoke(self, task: Task) -> None:
+        """Remove the runs of a task. A session that holds one must stop it."""
+        for run in list(task.runs):
+            session_id, token = run.session, run.token
+            self.end(run, "revoked")
+            if session_id is not None:
+                session = self._core.holder(session_id)
+                stop = PendingStop(
+                    task.pool.name, task.id, session_id, token, self._core.tokens.next()
+                )
+                self.stopping.add(stop)
+                session.took(stop.thing, stop.own)
+
+    def _set(self, run: Run, state: RunState) -> None:
+        pool = run.task.pool
+        if run.state == FREE:
+            pool.free.remove(run.number)
+        if state == FREE:
+            pool.free.add(run.number)
+        pool.counts[run.state] -= 1
+        pool.counts[state] += 1
+        self.failed += (state == FAILED) - (run.state == FAILED)
+        run.state = state
+
+    def _to_the_end(self, run: Run) -> None:
+        task, pool = run.task, run.task.pool
+        del pool.runs[run.number]
+        pool.last_number += 1
+        run.number = pool.last_number
+        pool.runs[run.number] = run
+        task.runs.remove(run)
+        task.runs.append(run)
+
+    def _fail(self, run: Run, failure: Failure, session: Session, final: bool) -> bool:
+        """Count a failed attempt. Return True if the run is given up."""
+        task, core = run.task, self._core
+        worker = failure.worker or session.name or session.id
+        task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
+        if task.timing is not None and task.last_run is not None:
+            task.last_run = task.last_run._replace(result="failed")
+        if task.is_renewed:
+            return False  # The old data failed, not the new data.
+        run.failures += 1
+        if final or 0 < task.max_failures <= run.failures:
+            self._set(run, FAILED)
+            self._emit("failed", run, session.id, 0, ("error", failure.type))
+        return run.state == FAILED
+
+    def _drop(self, run: Run, what: str) -> None:
+        """Take a run from its holder."""
+        assert run.session is not None
+        session = self._core.holder(run.session)
+        session.lost(run.thing)
+        token = run.token
+        self._let_go(run, session, what)
+        self._emit(what, run, session.id, token)
+
+    def _let_go(self, run: Run, session: Session, what: str) -> None:
+        core = self._core
+        if run.task.timing is not None and core.level >= 2:
+            name = session.name or session.id
+            run.task.last_run = LastRun(what, name, core.wall_ms, core.now_ms - run.since_ms)
+        worker = run.task.pool.workers.get(session.id)
+        if worker is not None:
+            del worker.held[run.number]
+        run.session, run.token, run.since_ms = None, 0, 0
+        if run.task.is_renewed:
+            run.attempts = run.failures = 0
+        self._set(run, BLOCKED)
+
+    def _emit(self, what: str, run: Run, session: str, token: int, *more: tuple[str, Any]) -> None:
+        details: tuple[tuple[str, Any], ...] = (("task", run.task.id),)
+        if run.slot_ms is not None:
+            details = (*details, ("slot_ms", run.slot_ms))
+        self._core.events.append(
+            Event(what, KIND, run.task.pool.name, session, token, (*details, *more))
+        )

@@ -1,0 +1,704 @@
+"""Tasks: pools of work, in fair shares for the sessions that work there.
+
+A session joins a pool with its first `Work`, and is a worker until it leaves or ends. `Work` returns all
+tasks that the session holds, and assigns more while it has less than its share: the number of runs
+divided by the number of workers, rounded up. The oldest runs are assigned first. Tasks are assigned only
+to sessions that request work: the tasks of an ended session are free in the same step, and go to the next
+session that requests or waits. If the pool has `give_back`, a worker over its share loses its newest
+grants with its next request.
+
+A run is held by one session at a time, under a token, which is required to finish it.
+
+Source: go-session-lock (its `get_work`); Gray & Cheriton (leases).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from sortedcontainers import SortedDict, SortedList
+
+from coterie.api import limits
+from coterie.api.failures import SESSION_EXPIRED, Failure
+from coterie.api.schema.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.tasks import (
+    BLOCKED,
+    DELAYED,
+    FAILED,
+    FREE,
+    HELD,
+    FinishTasks,
+    LeavePool,
+    NewTask,
+    PauseTask,
+    PoolLeft,
+    PoolNotFound,
+    PoolRemoved,
+    PoolSummary,
+    PoolView,
+    PutTasks,
+    RefusedTask,
+    ReleaseTasks,
+    RemovePool,
+    RemoveTask,
+    RunTask,
+    SetSlot,
+    SlotRequest,
+    SlotSet,
+    SlotVoid,
+    TaskNotFound,
+    TaskNotScheduled,
+    TaskPaused,
+    TaskRan,
+    TaskRemoved,
+    TasksFinished,
+    TasksPut,
+    TasksReleased,
+    TaskToken,
+    TaskView,
+    Work,
+    Worked,
+)
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.names import with_prefix
+from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive, thing_in
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.primitives.tasks.pools import (
+    KIND,
+    Pool,
+    PoolWorker,
+    Run,
+    Task,
+    WorkerQueueEntry,
+)
+from coterie.machine.primitives.tasks.records import tables
+from coterie.machine.primitives.tasks.runs import Runs
+from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.stopping import PendingStop, token_of
+from coterie.machine.primitives.tasks.views import summary_of, view_of_pool, view_of_task
+
+
+class Tasks(Primitive):
+    """All pools.
+
+    Attributes:
+        pools: by name, sorted.
+        tasks: number of tasks in all pools.
+        workers: number of workers in all pools; a session counts once for each pool.
+        slots: schedules.
+    """
+
+    kind = KIND
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.pools: dict[str, Pool] = SortedDict()
+        self.names = self.pools
+        self.tasks = 0
+        self.workers = 0
+        self.runs = Runs(core)
+        self.slots = Slots(core, self.runs)
+        self.handlers = {
+            PutTasks: self.put,
+            RemoveTask: self.remove,
+            RemovePool: self.remove_pool,
+            Work: self.work,
+            FinishTasks: self.finish,
+            ReleaseTasks: self.release,
+            LeavePool: self.leave_pool,
+            PauseTask: self.pause,
+            RunTask: self.run_now,
+            SetSlot: self.set_slot,
+        }
+        self.timers = {
+            TASK_SLOT: self.slots.due,
+            TASK_RETRY: self.runs.due,
+        }
+        thing = thing_in(KIND, "pool")
+        self.checks = {
+            PutTasks: Check(thing, self._would_refuse_to_put),
+            FinishTasks: Check(thing, self._would_refuse_each),
+            ReleaseTasks: Check(thing, self._would_refuse_each),
+        }
+        self.tables = tables(self, core)
+
+    # Commands that change tasks.
+
+    def put(self, command: PutTasks, _: RequestId) -> TasksPut | Refusal:
+        """Add and update tasks; with `replace`, remove the others. All or nothing."""
+        named = {new.id: new for new in command.tasks}
+        pool = self.pools.get(command.pool)
+        if (refusal := self._no_room(pool, command, named)) is not None:
+            return refusal
+        if pool is None:
+            pool = self.pools[command.pool] = Pool(command.pool)
+        if command.cap is not None:
+            pool.cap = command.cap
+        if command.give_back is not None:
+            pool.give_back = command.give_back
+        removed = self._keep_only(pool, named) if command.replace else 0
+        fresh = [new for new in named.values() if new.id not in pool.tasks]
+        pool.ids.update(new.id for new in fresh)
+        updated = 0
+        for new in named.values():
+            known = pool.tasks.get(new.id)
+            if known is not None:
+                updated += self._update(known, new)
+        for new in fresh:
+            task = pool.tasks[new.id] = Task(pool, new.id, new.data, new.is_text)
+            task.max_failures = new.max_failures
+            if new.schedule is None:
+                self.runs.add(task, None)
+            else:
+                self.slots.schedule(task, new.schedule, bool(new.paused))
+        self.tasks += len(fresh)
+        total = len(pool.tasks)
+        if fresh or updated or removed:
+            counts = (("added", len(fresh)), ("updated", updated), ("removed", removed))
+            self._core.events.append(Event("put", KIND, pool.name, more=counts))
+        unchanged = len(named) - len(fresh) - updated
+        return TasksPut(pool.name, len(fresh), updated, unchanged, removed, total)
+
+    def remove(self, command: RemoveTask, _: RequestId) -> TaskRemoved | Refusal:
+        """Remove a task. Its holders lose it."""
+        task = self._task(command.pool, command.task)
+        if isinstance(task, Refusal):
+            return task
+        holders = tuple(run.session for run in task.runs if run.session is not None)
+        self._remove(task)
+        self._core.events.append(Event("removed", KIND, command.pool, more=(("task", task.id),)))
+        return TaskRemoved(command.pool, task.id, holders)
+
+    def remove_pool(self, command: RemovePool, _: RequestId) -> PoolRemoved | Refusal:
+        """Delete a pool. Its waiters get `PoolNotFound`."""
+        core, name = self._core, command.pool
+        pool = self.pools.get(name)
+        if pool is None:
+            return PoolNotFound(name)
+        for place in [place for _, place in pool.line]:
+            pool.exit(place)
+            core.grant(place, PoolNotFound(name))
+        removed = self._keep_only(pool, {})
+        for worker in pool.workers.values():
+            session = core.holder(worker.session)
+            session.lost((KIND, name, ""))
+        self.workers -= len(pool.workers)
+        del self.pools[name]
+        core.events.append(Event("removed", KIND, name, more=(("tasks", removed),)))
+        return PoolRemoved(name, removed)
+
+    # Commands of workers.
+
+    def work(self, command: Work, _: RequestId) -> Outcome | Parked:
+        """Return the tasks that a session holds, fill up its share, and list those that it must stop.
+
+        If it holds nothing and nothing is free, the request can wait. A session that already waits keeps
+        its queue entry, with its `limit` and `only`.
+        """
+        core = self._core
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        if session.revoked:
+            return core.refusal_to_renew(session)
+        pool = self.pools.get(command.pool)
+        stops = self.runs.stopping.of(command.pool, session.id)
+        if pool is None:
+            # This also implies that the session holds no task of the pool.
+            given_back = self._stop(stops, command.confirm)
+            if not stops or not command.confirm:
+                return PoolNotFound(command.pool)
+            session.renew(core.now_ms)
+            return Worked(command.pool, session.id, 0, (), given_back)
+        worker = pool.workers.get(session.id)
+        place = pool.places.get(session.id)
+        holds = bool(stops or (worker is not None and worker.held))
+        only = command.only if place is None else place.only
+        wants = command.wait_ms > 0 and command.limit != 0
+        parks = wants and not holds and not pool.has_work_for(only)
+        if parks and core.is_full:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        more = (worker is None) + (parks and place is None)
+        if more and session.things + more > limits.OWNED_PER_SESSION_MAX:
+            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        if worker is None and len(pool.workers) >= limits.WORKERS_PER_POOL_MAX:
+            return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
+        if not pool.may_name(worker, only):
+            return QueueFull("tasks named by workers of a pool", limits.TASKS_NAMED_PER_POOL_MAX)
+        if worker is None:
+            worker = self._join(pool, session)
+        if place is None:
+            pool.set_only(worker, only)
+            worker.limit = command.limit
+        session.renew(core.now_ms)
+        if parks:
+            if place is None:
+                arrival, since_ms = core.arrival(session.id, KIND, pool.name)
+                place = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
+                pool.enter(place)
+            return core.park(place, command.wait_ms)
+        given_back = self._stop(stops, command.confirm)
+        if pool.give_back:
+            given_back += self._take_surplus(pool, worker, command.confirm)
+        room = limits.OWNED_PER_SESSION_MAX - session.things
+        return self._give(pool, worker, session, room, given_back)
+
+    def finish(self, command: FinishTasks, _: RequestId) -> TasksFinished | Refusal:
+        """Finish each task that is held under its token, and refuse the others.
+
+        A task without a schedule is removed with its last run.
+        """
+        found = self._each(command)
+        if isinstance(found, Refusal):
+            return found
+        finished: list[str] = []
+        refused: list[RefusedTask] = []
+        for id, token in command.tasks:
+            self._has_stopped(command.pool, command.session, token)
+            run = _find(found, id, command.session, token)
+            if isinstance(run, Run):
+                finished.append(id)
+                self._finish(run, command.session is not None)
+            else:
+                refused.append(RefusedTask(id, *run))
+        return TasksFinished(command.pool, tuple(finished), tuple(refused))
+
+    def release(self, command: ReleaseTasks, _: RequestId) -> TasksReleased | Refusal:
+        """Return tasks to the end of the queue, so that others are tried first."""
+        found = self._each(command)
+        if isinstance(found, Refusal):
+            return found
+        session = self._core.sessions.get(command.session)
+        assert session is not None
+        released: list[str] = []
+        refused: list[RefusedTask] = []
+        for id, token in command.tasks:
+            if self._has_stopped(command.pool, session.id, token):
+                released.append(id)
+                continue
+            run = _find(found, id, session.id, token)
+            if isinstance(run, Run):
+                released.append(id)
+                self.runs.hand_back(run, session, command.delay_ms, command.error, command.final)
+            else:
+                refused.append(RefusedTask(id, *run))
+        return TasksReleased(command.pool, tuple(released), tuple(refused))
+
+    def leave_pool(self, command: LeavePool, _: RequestId) -> PoolLeft | Refusal:
+        """Remove a worker from a pool. Repeating this is not an error."""
+        core, name = self._core, command.pool
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        self._stop(self.runs.stopping.of(name, session.id), False)
+        pool = self.pools.get(name)
+        if pool is None:
+            return PoolNotFound(name)
+        worker = pool.workers.get(session.id)
+        if worker is None:
+            return PoolLeft(name, 0)
+        place = pool.places.get(session.id)
+        if place is not None:
+            pool.exit(place)
+            core.grant(place, Worked(name, session.id, pool.share_of(worker), (), ()))
+        freed = list(worker.held.values())
+        for run in freed:
+            self.runs.free(run, "released")
+        session.lost((KIND, name, ""))
+        self._leave(pool, worker)
+        return PoolLeft(name, len(freed))
+
+    # Commands about schedules.
+
+    def pause(self, command: PauseTask, _: RequestId) -> TaskPaused | Refusal:
+        """Pause or resume a schedule. Slots during a pause are not caught up."""
+        task = self._task(command.pool, command.task)
+        if isinstance(task, Refusal):
+            return task
+        if task.timing is None:
+            return TaskNotScheduled(command.pool, command.task)
+        self.slots.pause(task, command.paused)
+        return TaskPaused(command.pool, task.id, command.paused)
+
+    def run_now(self, command: RunTask, _: RequestId) -> TaskRan | Refusal:
+        """Start a run as if a slot were due now, even if paused; or retry failed runs."""
+        task = self._task(command.pool, command.task)
+        if isinstance(task, Refusal):
+            return task
+        is_paused = task.timing is not None and task.timing.paused
+        states = (FAILED, DELAYED, BLOCKED) if is_paused else (FAILED, DELAYED)
+        if self.runs.retry(task, *states, by_hand=True):
+            return TaskRan(command.pool, task.id, "started")
+        if task.timing is None:
+            return TaskNotScheduled(command.pool, command.task)
+        result = self.slots.fire(task, self._core.wall_ms)
+        return TaskRan(command.pool, task.id, result)
+
+    def set_slot(self, command: SetSlot, _: RequestId) -> SlotSet | Refusal:
+        """Set the next slot, as computed by the leader, unless it is outdated."""
+        task = self._task(command.pool, command.task)
+        if isinstance(task, Refusal) or not self.slots.set(task, command):
+            return SlotVoid()
+        return SlotSet()
+
+    def wanting(self, after: int = 0, limit: int = 100) -> list[SlotRequest]:
+        """Return the requests for slots, oldest first. Each stays until its first `SetSlot`.
+
+        Args:
+            after: start after this revision; a newer request has a larger one.
+        """
+        return self.slots.wanting(after, limit)
+
+    # The interface of primitives.
+
+    def free(self, session: Session, thing: Owned, token: int) -> None:
+        """Release an object of an ended session: its membership, a run, or a task that it had to stop."""
+        if (stopped := token_of(thing)) is not None:
+            self._has_stopped(thing[1], session.id, stopped)
+            return
+        pool = self.pools[thing[1]]
+        if thing[2]:
+            run = pool.runs[int(thing[2].rpartition("#")[2])]
+            failure = None
+            if session.has_expired:
+                failure = Failure(SESSION_EXPIRED, f"session {session.id} expired")
+            self.runs.lose(run, session, token, failure)
+        else:
+            self._leave(pool, pool.workers[session.id])
+
+    def revocable(self, name: str) -> Iterator[Grant]:
+        """Iterate over the runs that are held, in order of grant."""
+        pool = self.pools.get(name)
+        workers = () if pool is None else pool.workers.values()
+        held = {run.token: (worker, run) for worker in workers for run in worker.held.values()}
+        for token, (worker, run) in sorted(held.items()):
+            yield Grant(self._core.holder(worker.session), run.thing, token, run.task.id)
+
+    def leave(self, place: WorkerQueueEntry) -> None:
+        """Remove a waiting worker from the queue."""
+        self.pools[place.name].exit(place)
+
+    def settle(self, name: str) -> None:
+        """Assign free runs to waiting workers, in order of arrival."""
+        core, pool = self._core, self.pools.get(name)
+        while pool is not None and pool.fresh:
+            run = pool.runs.get(pool.fresh[0])
+            place = None
+            if run is not None and run.number in pool.free:
+                place = pool.first_for(run)
+            if place is None:
+                del pool.fresh[0]
+                continue
+            session = core.living(place)
+            if session is None:
+                continue  # The session has expired, and its queue entry is gone.
+            pool.exit(place)
+            worker = pool.workers[session.id]
+            # The session still owns its queue entry, which is replaced by a task.
+            room = limits.OWNED_PER_SESSION_MAX - session.things + 1
+            core.grant(place, self._give(pool, worker, session, room, ()))
+
+    def position(self, place: WorkerQueueEntry) -> int:
+        """Return the position in the queue, from 1."""
+        return self.pools[place.name].rank(place) + 1
+
+    def too_late(self, place: WorkerQueueEntry) -> Worked:
+        """Return the outcome of a wait that timed out: no tasks."""
+        pool = self.pools[place.name]
+        share = pool.share_of(pool.workers[place.session])
+        return Worked(place.name, place.session, share, (), ())
+
+    def places(self) -> Iterator[QueueEntry]:
+        """Yield all queue entries by pool, in order of arrival."""
+        return (place for pool in self.pools.values() for _, place in pool.line)
+
+    def refusal(self, name: str, session: str) -> Outcome | None:
+        """Return why the session cannot get any task now, or None."""
+        pool, owner = self.pools.get(name), self._core.sessions.get(session)
+        if owner is not None and owner.revoked:
+            return self._core.refusal_to_renew(owner)
+        if pool is None:
+            return PoolNotFound(name)
+        worker = pool.workers.get(session)
+        if pool.has_work_for(None) or (worker is not None and worker.held):
+            return None
+        return Worked(name, session, pool.share, (), ())
+
+    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+        """Yield the holders of tasks, then the waiters ahead."""
+        pool = self.pools.get(name)
+        if pool is None:
+            return
+        for worker in pool.workers.values():
+            if worker.session != session:
+                for run in worker.held.values():
+                    yield Blocker(worker.session, run.token, run.since_ms, None)
+        for position, (_, other) in enumerate(pool.line, 1):
+            if other is place:
+                return
+            yield Blocker(other.session, None, other.since_ms, position)
+
+    # Reading.
+
+    def view(self, name: str, now_ms: int) -> PoolView | None:
+        """Return the state of one pool, without its tasks; None if it does not exist."""
+        pool = self.pools.get(name)
+        return None if pool is None else view_of_pool(pool, now_ms)
+
+    def summary(self, name: str) -> PoolSummary:
+        """Return the state of a pool that exists, in numbers."""
+        return summary_of(self.pools[name])
+
+    def task_view(self, name: str, id: str, now_ms: int) -> TaskView | Refusal:
+        """Return the state of one task, or why there is none."""
+        task = self._task(name, id)
+        return task if isinstance(task, Refusal) else view_of_task(task, now_ms)
+
+    def tasks_of(self, name: str, now_ms: int, after: str | None = None) -> Iterator[TaskView]:
+        """Iterate over the tasks of a pool by id, starting after one."""
+        if (pool := self.pools.get(name)) is not None:
+            for id in with_prefix(pool.ids, "", after):
+                yield view_of_task(pool.tasks[id], now_ms)
+
+    # Helpers.
+
+    def _task(self, pool_name: str, id: str) -> Task | Refusal:
+        pool = self.pools.get(pool_name)
+        if pool is None:
+            return PoolNotFound(pool_name)
+        task = pool.tasks.get(id)
+        return TaskNotFound(pool_name, id) if task is None else task
+
+    def _each(self, command: FinishTasks | ReleaseTasks) -> Pool | Refusal | None:
+        """Return the pool, or None if it was deleted and the session must still stop tasks of it."""
+        if command.session is not None and self._core.sessions.get(command.session) is None:
+            return self._core.gone(command.session)
+        pool = self.pools.get(command.pool)
+        if pool is None and not self.runs.stopping.of(command.pool, command.session or ""):
+            return PoolNotFound(command.pool)
+        return pool
+
+    def _no_room(
+        self, pool: Pool | None, command: PutTasks, named: Mapping[str, NewTask]
+    ) -> QueueFull | None:
+        """Return the limit that these tasks would exceed, or None."""
+        headroom = self._core.headroom
+        if pool is None:
+            refusal = self._core.full("pools", limits.POOLS_MAX, command.pool)
+            if refusal is not None:
+                return refusal
+            kept, known = 0, 0
+        else:
+            kept = sum(id in pool.tasks for id in named)
+            known = len(pool.tasks)
+        fresh = len(named) - kept
+        removed = known - kept if command.replace else 0
+        if fresh and known - removed + fresh + headroom - 1 > limits.TASKS_PER_POOL_MAX:
+            return QueueFull("tasks of a pool", limits.TASKS_PER_POOL_MAX)
+        if fresh and self.tasks - removed + fresh * headroom > limits.TASKS_MAX:
+            return QueueFull("tasks", limits.TASKS_MAX)
+        return None
+
+    def _would_refuse_to_put(self, command: PutTasks) -> Refusal | None:
+        named = {new.id: new for new in command.tasks}
+        return self._no_room(self.pools.get(command.pool), command, named)
+
+    def _would_refuse_each(self, command: FinishTasks | ReleaseTasks) -> Refusal | None:
+        """Return why an atomic batch refuses the command. Outside of one, tasks are refused one by one."""
+        pool, session = self._each(command), command.session
+        if isinstance(pool, Refusal):
+            return pool
+        stopped: set[int | None] = set()
+        if isinstance(command, ReleaseTasks):
+            stopped.update(
+                stop.token for stop in self.runs.stopping.of(command.pool, session or "")
+            )
+        seen: set[tuple[str, int | None]] = set()
+        for id, token in command.tasks:
+            found = _find(pool, id, session, token)
+            if isinstance(found, Run) and (id, token) in seen:
+                found = "not_holder", None
+            seen.add((id, token))
+            if isinstance(found, Run) or token in stopped:
+                continue
+            code, newest = found
+            if code == "task_not_found":
+                return TaskNotFound(command.pool, id)
+            if code == "stale_token" and token is not None and newest is not None:
+                return StaleToken(id, token, newest, KIND)
+            return NotHolder(id, session or "", KIND)
+        return None
+
+    def _update(self, task: Task, new: NewTask) -> bool:
+        """Update a task. Return False if nothing has changed."""
+        timing = task.timing
+        is_new = task.data != new.data or (new.data is not None and task.is_text != new.is_text)
+        retried = (FAILED, DELAYED) if is_new else (FAILED,)
+        for run in task.runs if is_new else ():
+            if run.state == HELD:
+                task.is_renewed = True
+            else:
+                run.attempts = run.failures = 0
+        is_new = is_new or task.max_failures != new.max_failures
+        task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
+        is_new = self.runs.retry(task, *retried) or is_new
+        if new.schedule is None:
+            if timing is None:
+                return is_new
+            self.slots.unschedule(task)
+            if not task.runs:
+                self.runs.add(task, None)
+            return True
+        if timing is None:
+            # Runs that are held go on. The others are replaced by the next slot.
+            for run in [run for run in task.runs if run.session is None]:
+                self.runs.end(run, "finished")
+            self.slots.schedule(task, new.schedule, bool(new.paused))
+            return True
+        if timing.schedule != new.schedule:
+            paused = timing.paused if new.paused is None else new.paused
+            self.slots.schedule(task, new.schedule, paused)
+            return True
+        if new.paused is not None and new.paused != timing.paused:
+            self.slots.pause(task, new.paused)
+            return True
+        return is_new
+
+    def _join(self, pool: Pool, session: Session) -> PoolWorker:
+        core = self._core
+        token = core.tokens.next()
+        worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
+        self.workers += 1
+        session.took((KIND, pool.name, ""), token)
+        core.events.append(Event("joined", KIND, pool.name, session.id, token))
+        return worker
+
+    def _give(
+        self,
+        pool: Pool,
+        worker: PoolWorker,
+        session: Session,
+        room: int,
+        given_back: tuple[TaskToken, ...],
+    ) -> Worked:
+        """Fill up the share of a worker, and return all its tasks."""
+        wanted_back = {token for _, token in given_back}
+        for run in worker.held.values():
+            self._core.granted_again(run.token)
+        for run in pool.next_for(worker, room):
+            self.runs.grant(run, worker, session)
+        tasks = tuple(
+            [run.task.handed(run) for run in worker.held.values() if run.token not in wanted_back]
+        )
+        return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
+
+    def _take_surplus(
+        self, pool: Pool, worker: PoolWorker, confirms: bool
+    ) -> tuple[TaskToken, ...]:
+        """Return the tasks over a worker's share. They are free now, or with `confirm` when released."""
+        surplus = pool.surplus_of(worker)
+        given_back = tuple([TaskToken(run.task.id, run.token) for run in surplus])
+        if not confirms:
+            for run in surplus:
+                self.runs.free(run, "given back")
+        return given_back
+
+    def _stop(self, stops: Sequence[PendingStop], confirms: bool) -> tuple[TaskToken, ...]:
+        """Return the removed tasks that a session must stop."""
+        if not confirms:
+            for stop in stops:
+                self._has_stopped(stop.pool, stop.session, stop.token)
+        return tuple([TaskToken(stop.id, stop.token) for stop in stops])
+
+    def _has_stopped(self, pool_name: str, session_id: str | None, token: int | None) -> bool:
+        """Note that a session has stopped a removed task. Return False if it did not have to."""
+        stop = self.runs.stopping.pop(pool_name, session_id, token)
+        if stop is None:
+            return False
+        session = self._core.sessions.owner(stop.session)
+        if session is not None:
+            session.lost(stop.thing)
+        pool = self.pools.get(pool_name)
+        task = None if pool is None else pool.tasks.get(stop.id)
+        if task is not None:
+            self.runs.unblock(task)
+        return True
+
+    def _leave(self, pool: Pool, worker: PoolWorker) -> None:
+        """Remove a worker that holds nothing from a pool."""
+        pool.set_only(worker, None)
+        del pool.workers[worker.session]
+        self.workers -= 1
+        self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
+
+    def _finish(self, run: Run, is_by_holder: bool) -> None:
+        task = run.task
+        self.runs.end(run, "finished")
+        if not task.runs:
+            if task.timing is not None:
+                self.slots.ended(task)
+            elif task.is_renewed and is_by_holder:
+                self.runs.add(task, None)
+            else:
+                self._remove(task)
+
+    def _keep_only(self, pool: Pool, ids: Mapping[str, NewTask]) -> int:
+        """Remove all other tasks of a pool, and return their number.
+
+        The tables are built again from the remaining tasks, which is much faster than removing many.
+        """
+        before = pool.tasks
+        kept, busy, scheduled = {}, [], []
+        for id, task in before.items():
+            if id in ids:
+                kept[id] = task
+                continue
+            if task.timing is not None:
+                scheduled.append(task)
+            if len(task.runs) == 1 and task.runs[0].state == FREE:
+                del pool.runs[task.runs.pop().number]
+            elif task.runs:
+                busy.append(id)
+        for id in sorted(busy):
+            self.runs.revoke(before[id])
+        self.slots.remove(scheduled)
+        pool.tasks, pool.ids = kept, SortedList(kept)
+        pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
+        pool.counts[FREE] = len(pool.free)
+        self.tasks -= len(before) - len(kept)
+        return len(before) - len(kept)
+
+    def _remove(self, task: Task) -> None:
+        self.runs.revoke(task)
+        if task.timing is not None:
+            self.slots.unschedule(task)
+        del task.pool.tasks[task.id]
+        task.pool.ids.remove(task.id)
+        self.tasks -= 1
+
+
+def _find(
+    pool: Pool | None, id: str, session: str | None, token: int | None
+) -> Run | tuple[str, int | None]:
+    """Return the run with this holder and token, or a problem code and the newest token of the task.
+
+    Args:
+        session: None: the holder does not matter.
+        token: None: the first run.
+    """
+    task = None if pool is None else pool.tasks.get(id)
+    if task is None:
+        return "task_not_found", None
+    held = [run.token for run in task.runs if run.session is not None]
+    for run in task.runs:
+        is_it = token is None or (run.session is not None and run.token == token)
+        if is_it and (session is None or run.session == session):
+            return run
+    newest = max(held, default=None)
+    if newest is None or token is None or token in held:
+        return "not_holder", newest
+    return "stale_token", newest

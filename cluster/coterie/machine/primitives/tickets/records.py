@@ -1,0 +1,198 @@
+"""Tickets in snapshots: their records, and the checks of a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from msgspec.structs import asdict
+
+from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
+from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of, weight_of
+from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.primitives.tickets.resources import (
+    CLAIMED,
+    ISSUED,
+    KIND,
+    Claim,
+    ClaimQueueEntry,
+    Offer,
+    Resources,
+    Ticket,
+    is_utf8,
+    size,
+    sizes,
+)
+
+
+class _ResourceRecord(Record):
+    name: str
+    is_lock: bool
+    deadline_ms: int
+    sweep: int
+
+
+class _TicketRecord(Record):
+    name: str
+    ticket: str
+    order: int
+    issuer: str
+    token: int
+    since_ms: int
+    data: bytes | None
+    is_text: bool | None
+    is_orphan: bool
+    formers: tuple[Offer, ...]
+
+
+class _ClaimRecord(Record):
+    name: str
+    ticket: str
+    session: str
+    token: int
+    since_ms: int
+
+
+class _PlaceRecord(Record):
+    name: str
+    session: str
+    ticket: str | None
+    another: bool
+    arrival: int
+    since_ms: int
+
+
+_row_of_place = row_of(_PlaceRecord)
+
+
+def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:
+    """Return the tables of tickets in a snapshot."""
+    rows = _Rows(resources, deadlines)
+    return (
+        Table("resources", _ResourceRecord, rows.dump_resources, rows.load_resources),
+        Table("tickets", _TicketRecord, rows.dump_tickets, rows.load_tickets),
+        Table("ticket claims", _ClaimRecord, rows.dump_claims, rows.load_claims),
+        Table("ticket places", _PlaceRecord, rows.dump_places, rows.load_places),
+    )
+
+
+@dataclass
+class _Rows:
+    resources: Resources
+    deadlines: Deadlines
+
+    def dump_resources(self) -> Weighed:
+        """Yield the resources that cannot be derived from their tickets and waiters."""
+        for name, resource in self.resources:
+            if resource.is_lock or resource.is_swept:
+                yield 1, [name, resource.is_lock, resource.deadline_ms, resource.sweep]
+
+    def load_resources(self, records: Iterable[_ResourceRecord], restoring: Restoring) -> None:
+        sweeps = {0}
+        for record in in_order(records, "resources", "name"):
+            resource = self.resources.ensure(record.name)
+            resource.is_lock, resource.sweep = record.is_lock, record.sweep
+            if record.deadline_ms != DISARMED:
+                must(record.deadline_ms >= 0, "a sweep has a negative deadline")
+                must(record.sweep not in sweeps, "two sweeps have the same order")
+                restoring.token(record.sweep)
+                sweeps.add(record.sweep)
+                resource.deadline_ms = record.deadline_ms
+                self.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
+
+    def dump_tickets(self) -> Weighed:
+        for name, resource in self.resources:
+            for ticket in resource.tickets.values():
+                yield (
+                    weight_of(size(ticket.data) + sizes(ticket.formers)),
+                    [
+                        name,
+                        ticket.name,
+                        ticket.order,
+                        ticket.issuer,
+                        ticket.token,
+                        ticket.since_ms,
+                        ticket.data,
+                        ticket.is_text,
+                        ticket.is_orphan,
+                        ticket.formers,
+                    ],
+                )
+
+    def load_tickets(self, records: Iterable[_TicketRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "tickets", "name", "order"):
+            name, resource = record.name, self.resources.ensure(record.name)
+            must(0 < record.order <= record.token, "a ticket has an invalid order")
+            must(record.ticket not in resource.tickets, "a resource has two tickets of one name")
+            must(not record.is_text or is_utf8(record.data), "the text of a ticket is not UTF-8")
+            must(
+                all(former.session != record.issuer for former in record.formers),
+                "a ticket was taken over from its issuer",
+            )
+            must(
+                not resource.is_lock or name == record.ticket,
+                "the ticket of a lock has another name",
+            )
+            if record.is_orphan:
+                restoring.token(record.token)
+            else:
+                restoring.own(record.issuer, (KIND, name, ISSUED + record.ticket), record.token)
+            self.resources.add(
+                resource,
+                Ticket(
+                    record.ticket,
+                    record.order,
+                    record.issuer,
+                    record.token,
+                    record.since_ms,
+                    record.data,
+                    record.is_text,
+                    record.is_orphan,
+                    record.formers,
+                ),
+            )
+
+    def dump_claims(self) -> Weighed:
+        for name, resource in self.resources:
+            for ticket in resource.claimed.values():
+                claim = ticket.claim
+                assert claim is not None
+                yield 1, [name, ticket.name, claim.session, claim.token, claim.since_ms]
+
+    def load_claims(self, records: Iterable[_ClaimRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "claims", "name", "token"):
+            name = record.name
+            resource = self.resources[name]
+            ticket = resource.tickets[record.ticket]
+            must(ticket.claim is None, "a ticket is claimed twice")
+            restoring.own(record.session, (KIND, name, CLAIMED + ticket.name), record.token)
+            self.resources.hold(
+                resource, ticket, Claim(record.session, record.token, record.since_ms)
+            )
+        for _, resource in self.resources:
+            are_claimed = all(ticket.claim for ticket in resource.orphans.values())
+            must(resource.is_swept or are_claimed, "an orphaned ticket has no sweep")
+            resource.free = [
+                ticket
+                for ticket in resource.tickets.values()
+                if ticket.claim is None and resource.can_be_free(ticket)
+            ]
+
+    def dump_places(self) -> Weighed:
+        for _, resource in self.resources:
+            for place in resource.queue:
+                yield 1, _row_of_place(place)
+
+    def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "waiting claims", "name", "arrival"):
+            resource, place = self.resources.ensure(record.name), ClaimQueueEntry(**asdict(record))
+            must(
+                place.another or (place.session, place.ticket) not in resource.shared,
+                "a session waits for a ticket twice",
+            )
+            must(resource.free_for(place.ticket) is None, "a claim waits for a free ticket")
+            self.resources.enter(resource, place)
+            restoring.stand(place)
+        for _, resource in self.resources:
+            is_there = resource.tickets or resource.queue or resource.is_swept
+            must(bool(is_there), "a resource has neither tickets nor waiters")

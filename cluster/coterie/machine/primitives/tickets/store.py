@@ -1,0 +1,151 @@
+"""The transitions of tickets: `tickets.py` and `ticketd.py` check whether they are allowed."""
+
+from __future__ import annotations
+
+from bisect import insort
+from typing import Any
+
+from coterie.api.schema.base import Outcome
+from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRevoked
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import Grant, Primitive, thing_in
+from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.primitives.tickets.resources import (
+    CLAIMED,
+    ISSUED,
+    KIND,
+    Resource,
+    Resources,
+    Ticket,
+    by_order,
+)
+
+
+class TicketStore(Primitive):
+    """All tickets, by resource."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.resources = Resources()
+
+    def _session(self, session: str) -> Session:
+        return self._core.holder(session)
+
+    def _ticket_of(self, name: str, ticket: str) -> Ticket | ResourceNotFound | TicketNotFound:
+        resource = self.resources.get(name)
+        if resource is None:
+            return ResourceNotFound(name)
+        return resource.tickets.get(ticket) or TicketNotFound(name, ticket)
+
+    def _create(
+        self,
+        resource: Resource,
+        name: str,
+        session: Session,
+        data: bytes | None,
+        is_text: bool | None,
+    ) -> Ticket:
+        """Issue a new ticket."""
+        token = self._core.tokens.next()
+        ticket = Ticket(name, token, session.id, token, self._core.now_ms, data, is_text)
+        self.resources.add(resource, ticket)
+        self._freed(resource, ticket)
+        session.took(owned(resource, ISSUED, ticket), token)
+        self._emit("issued", resource, ticket, session.id, token)
+        return ticket
+
+    def _take_over(self, resource: Resource, ticket: Ticket, session: Session) -> None:
+        """Issue a ticket of another session, or an orphaned one."""
+        if ticket.is_orphan:
+            ticket.is_orphan = False
+            del resource.orphans[ticket.name]
+            if ticket.claim is None:
+                self._freed(resource, ticket)
+        else:
+            issuer = self._session(ticket.issuer)
+            issuer.lost(owned(resource, ISSUED, ticket))
+            self._emit("lost", resource, ticket, issuer.id, ticket.token, by=session.id)
+        self._assign(resource, ticket, session, "issued")
+
+    def _assign(self, resource: Resource, ticket: Ticket, session: Session, what: str) -> None:
+        """Make a session the issuer of a ticket, under a new token."""
+        core = self._core
+        ticket.issuer, ticket.token, ticket.since_ms = session.id, core.tokens.next(), core.now_ms
+        session.took(owned(resource, ISSUED, ticket), ticket.token)
+        self._emit(what, resource, ticket, session.id, ticket.token)
+
+    def _revoke(self, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
+        """Revoke a ticket and its claim."""
+        if not ticket.is_orphan:
+            issuer = self._session(ticket.issuer)
+            issuer.lost(owned(resource, ISSUED, ticket))
+            self._emit("revoked", resource, ticket, issuer.id, ticket.token, by=by.id)
+        claimant = self._drop(resource, ticket, by=by.id)
+        return TicketRevoked(resource.name, ticket.name, claimant)
+
+    def _drop(self, resource: Resource, ticket: Ticket, *, by: str) -> str | None:
+        """Delete a ticket that its issuer has already lost; return the session of its claimant.
+
+        If the claimant may still use it, the ticket stays as an orphan until the claim ends.
+        """
+        core, claim = self._core, ticket.claim
+        if claim is not None:
+            claimant = core.sessions.get(claim.session)
+            # Clients of ticketd lose their claims at once, and do not release them.
+            if core.level >= 2 and claimant is not None and not claimant.sweep_ms:
+                resource.orphan(ticket)
+                self.resources.change(ticket, ticket.data, ticket.is_text, ())
+                core.revoke(self._grant_of(resource, ticket), "the ticket has ended")
+                return claim.session
+            claimant = core.sessions.owner(claim.session)
+            if claimant is not None:
+                claimant.lost(owned(resource, CLAIMED, ticket))
+            self.resources.unclaim(resource, ticket)
+            self._emit("revoked", resource, ticket, claim.session, claim.token, by=by)
+        self.resources.drop(resource, ticket)
+        self.resources.forget_if_empty(resource)
+        return None if claim is None else claim.session
+
+    def _freed(self, resource: Resource, ticket: Ticket) -> None:
+        """Mark a ticket as free, if it can be claimed, and schedule `settle` if claims wait.
+
+        An orphan is deleted, unless a sweep will do that.
+        """
+        if not resource.can_be_free(ticket):
+            if ticket.is_orphan and not resource.is_swept:
+                self._drop(resource, ticket, by=ticket.issuer)
+            return
+        insort(resource.free, ticket, key=by_order)
+        if resource.queue:
+            insort(resource.freed, ticket, key=by_order)
+            self._core.unsettle(KIND, resource.name)
+
+    def _grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
+        """Return the claim of a ticket that has one."""
+        assert ticket.claim is not None
+        claimant = self._session(ticket.claim.session)
+        return Grant(claimant, owned(resource, CLAIMED, ticket), ticket.claim.token, ticket.name)
+
+    def _emit(
+        self,
+        what: str,
+        resource: Resource,
+        ticket: Ticket,
+        session: str,
+        token: int,
+        *,
+        by: str | None = None,
+    ) -> None:
+        more: tuple[tuple[str, Any], ...] = (("ticket", ticket.name),)
+        if by is not None:
+            more = (*more, ("by", by))
+        self._core.events.append(Event(what, KIND, resource.name, session, token, more))
+
+
+thing = thing_in(KIND, "name")
+
+
+def owned(resource: Resource, what: str, ticket: Ticket) -> Owned:
+    """Return what a session owns; it can both issue and claim a ticket."""
+    return KIND, resource.name, what + ticket.name

@@ -1,0 +1,140 @@
+"""What only clients of ticketd expect of tickets. Their sessions have a `sweep_ms`.
+
+What such a session leaves when it is closed (orphaned tickets, resources without tickets) stays until
+the next sweep. A ticket that was taken over from it does not return. And a resource can be a lock: the
+first command decides whether it is a lock or has tickets, until it is deleted.
+
+Two `internal` fields are plain options of native commands: `refresh` also renews the session, and
+`anybody` skips the check of the issuer.
+Source: ticketd (turbosquid).
+"""
+
+from __future__ import annotations
+
+from coterie.api import limits
+from coterie.api.schema.base import Outcome, Refusal
+from coterie.api.tickets import (
+    LockResource,
+    NoTicketFree,
+    NotIssuer,
+    ResourceNotFound,
+    TicketIssued,
+    TicketNotFound,
+    UnlockResource,
+    WrongKind,
+)
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import RESOURCE_SWEPT
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.primitive import Check
+from coterie.machine.kernel.sessions import Session, next_sweep
+from coterie.machine.primitives.tickets.resources import Resource, Ticket, by_order
+from coterie.machine.primitives.tickets.store import TicketStore, thing
+
+
+class TicketdStore(TicketStore):
+    """Locks of resources, and what closed sessions leave until the next sweep."""
+
+    def __init__(self, core: Core) -> None:
+        super().__init__(core)
+        self.handlers = {
+            LockResource: self.lock,
+            UnlockResource: self.unlock,
+        }
+        self.timers = {RESOURCE_SWEPT: self._swept}
+        self.checks = {
+            LockResource: Check(thing, self._refuse_lock),
+            UnlockResource: Check(thing, self._refuse_unlock),
+        }
+
+    def lock(self, command: LockResource, _: RequestId) -> Outcome:
+        """Lock a resource; its holder gets the same grant again."""
+        if (refusal := self._refuse_lock(command)) is not None:
+            return refusal
+        name, session = command.name, self._session(command.session)
+        resource = self.resources.ensure(name)
+        resource.is_lock = True
+        ticket = resource.tickets.get(name)
+        is_new = ticket is None
+        if ticket is None:
+            ticket = self._create(resource, name, session, b"", False)
+        elif ticket.is_orphan:
+            self._take_over(resource, ticket, session)
+        return TicketIssued(name, name, session.id, ticket.token, is_new, None, None)
+
+    def unlock(self, command: UnlockResource, _: RequestId) -> Outcome:
+        """Release the lock of a resource."""
+        if (refusal := self._refuse_unlock(command)) is not None:
+            return refusal
+        resource = self.resources[command.name]
+        session = self._session(command.session)
+        self._outlast(resource, session)
+        return self._revoke(resource, resource.tickets[command.name], by=session)
+
+    def _refuse_lock(self, command: LockResource) -> Refusal | None:
+        core, name = self._core, command.name
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        resource = self.resources.get(name)
+        if resource is not None and not resource.is_lock:
+            return WrongKind(name, False)
+        ticket = None if resource is None else resource.tickets.get(name)
+        if ticket is not None and not ticket.is_orphan:
+            if ticket.issuer == session.id:
+                return None
+            held_ms = core.now_ms - ticket.since_ms
+            return NoTicketFree(name, name, 1, 1, ticket.issuer, held_ms, ticket.token, 0, 1)
+        if (refusal := core.no_room(session)) is not None:
+            return refusal
+        return None if resource else core.full("resources", limits.RESOURCES_MAX, name)
+
+    def _refuse_unlock(self, command: UnlockResource) -> Refusal | None:
+        core, name = self._core, command.name
+        session = core.sessions.get(command.session)
+        if session is None:
+            return core.gone(command.session)
+        resource = self.resources.get(name)
+        if resource is None:
+            return ResourceNotFound(name)
+        if not resource.is_lock:
+            return WrongKind(name, False)
+        ticket = resource.tickets.get(name)
+        if ticket is None or ticket.is_orphan:
+            return TicketNotFound(name, name)
+        if ticket.issuer != session.id:
+            return NotIssuer(name, name, session.id, ticket.issuer)
+        return None
+
+    def _orphan(self, resource: Resource, ticket: Ticket, issuer: Session) -> bool:
+        """Keep the ticket of such a session until the next sweep; return False for other sessions."""
+        if not issuer.remains_until_ms:
+            return False
+        resource.orphan(ticket)
+        self._sweep_at(resource, issuer.remains_until_ms)
+        return True
+
+    def _outlast(self, resource: Resource, session: Session) -> None:
+        """Keep a resource whose last ticket such a session revokes."""
+        if session.sweep_ms and len(resource.tickets) == 1:
+            self._sweep_at(resource, next_sweep(self._core.now_ms, session.sweep_ms))
+
+    def _sweep_at(self, resource: Resource, until_ms: int) -> None:
+        """Keep a resource until a sweep, unless one is already scheduled."""
+        if not resource.is_swept:
+            resource.deadline_ms, resource.sweep = until_ms, self._core.tokens.next()
+            self._core.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
+
+    def _swept(self, resource: Resource) -> None:
+        """Delete orphaned tickets, and the resource if it is empty."""
+        # In order of issue: a snapshot does not contain the order in which they were orphaned.
+        orphans = sorted(resource.orphans.values(), key=by_order)
+        for ticket in orphans:
+            self._drop(resource, ticket, by=ticket.issuer)
+        if not orphans:
+            self.resources.forget_if_empty(resource)
+
+
+def takes_back(issuer: Session) -> bool:
+    """Return whether a ticket that is taken over from a session can return to it."""
+    return not issuer.sweep_ms

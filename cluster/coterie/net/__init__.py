@@ -1,0 +1,4 @@
+"""Connections of clients: the HTTP server, its limits, TLS and WebSocket.
+
+Nothing here depends on the cluster.
+"""

@@ -1,0 +1,120 @@
+"""TLS for the ports of clients."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final, cast
+
+from coterie.net.connection import Connection
+from coterie.net.limits import Limits
+
+HANDSHAKE_S: Final = 10.0
+CLOSE_S: Final = 1.0
+"""Time limit for the client to confirm that a connection is closed."""
+
+
+def names_in(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> tuple[str, ...]:
+    """Return the names in the client's certificate; empty if it has not presented any.
+
+    They are its subject alternative names for hosts and URIs, or else its common name.
+    """
+    certificate = connection.get_extra_info("peercert") or {"subject": ()}
+    others = certificate.get("subjectAltName", ())
+    names = tuple(name for kind, name in others if kind in {"DNS", "URI"})
+    subject = (pair for pairs in certificate["subject"] for pair in pairs)
+    return names or tuple(value for key, value in subject if key == "commonName")
+
+
+def lacks_certificate(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> bool:
+    """Return whether the client should have presented a certificate, but has not."""
+    context = connection.get_extra_info("sslcontext")
+    return (
+        context is not None
+        and context.verify_mode != ssl.CERT_NONE
+        and not connection.get_extra_info("peercert")
+    )
+
+
+class Handshake(asyncio.Protocol):
+    """A new connection until TLS is established.
+
+    It counts as a connection from the start, so that clients cannot use up the descriptors with incomplete
+    handshakes.
+
+    Args:
+        make: returns the protocol for the time after the handshake.
+    """
+
+    def __init__(
+        self, context: ssl.SSLContext, limits: Limits, make: Callable[[], asyncio.Protocol]
+    ):
+        self._context = context
+        self._limits = limits
+        self._make = make
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the handshake."""
+        # `loop.start_tls` is not used, because uvloop may already read from this transport. Closing it
+        # leaves the connection open, as there is another descriptor.
+        with contextlib.suppress(OSError):
+            self._socket = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+            self._limits.opened(self)
+            self._task = asyncio.get_running_loop().create_task(self._run())
+        cast(asyncio.Transport, transport).abort()
+
+    def force_close(self) -> None:
+        """Close the connection."""
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    async def _run(self) -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                self._make,
+                self._socket,
+                ssl=self._context,
+                ssl_handshake_timeout=HANDSHAKE_S,
+                ssl_shutdown_timeout=CLOSE_S,
+            )
+        except OSError:
+            pass  # The client has disconnected, or does not accept the certificate.
+        finally:
+            self._limits.closed(self)
+
+
+class TlsConnection(Connection):
+    """An HTTP connection with TLS."""
+
+    __slots__ = ()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the connection."""
+        super().connection_made(transport)
+        self.names = names_in(transport)
+        if lacks_certificate(transport):
+            self._refusal = (
+                HTTPStatus.FORBIDDEN,
+                "this port requires a client certificate; only health checks are served without one",
+            )
+
+    def eof_received(self) -> bool:
+        """Abandon the request in progress: TLS connections of asyncio cannot be half closed."""
+        self._is_ending = True
+        return False
+
+    def respond(self, data: bytes, *, is_last: bool = False) -> None:
+        """See `Connection.respond`. The client receives the end of the last response immediately."""
+        super().respond(data, is_last=is_last)
+        if self._is_ending and self._transport is not None and not self._transport.is_closing():
+            self._transport.close()
+
+    def force_close(self) -> None:
+        """Close the connection. TLS connections of asyncio must not be closed twice."""
+        if self.is_writing_held or self._transport is None or not self._transport.is_closing():
+            super().force_close()

@@ -1,0 +1,360 @@
+"""The first state of a cluster that is restored from a backup, or from the data folders of a lost one.
+
+Fencing tokens and log positions must never decrease, also for clients and resources that have seen
+later ones than the backup. The new cluster therefore starts at a position that depends on the time, see
+`raised_index`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from coterie.api.access import DeleteToken
+from coterie.api.schema.base import Command
+from coterie.api.schema.levels import LevelNotSupported
+from coterie.api.sessions import CloseSession
+from coterie.errors import Refused
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.machine import Machine
+from coterie.replication.base import MEMBERS, REGULAR
+from coterie.replication.engine import FirstState
+from coterie.storage.backups import (
+    BackupInfo,
+    BackupInvalid,
+    BackupReader,
+    read_state,
+    write_backup,
+)
+from coterie.storage.disk import LOCK_NAME
+from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.journal import Journal, JournalCorrupt
+from coterie.storage.snapshots import SnapshotCorrupt, SnapshotStore
+from coterie.version import __version__
+from coterie.wire import batch, snapshot
+from coterie.wire.frames import SnapshotHead
+from coterie.wire.members import decode_members
+
+EPOCH_S: Final = 1_767_225_600
+"""2026-01-01. Positions of restored clusters count from here, and stay below 2**53 for 270 years."""
+
+INDEXES_PER_S: Final = 1 << 20
+"""More than the log entries and tokens of a cluster in one second."""
+
+_RAISE_WITHOUT_CLOCK: Final = 1 << 32
+
+
+class FolderUnusable(Exception):
+    """A data folder cannot be read. The message explains what to do."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreOptions:
+    """How to restore a backup.
+
+    Attributes:
+        backup: name of its upload.
+        above: a fencing token that all new ones must exceed.
+        keep_tokens: ids of the access tokens that stay valid, or "*"; None if there must be none.
+    """
+
+    backup: str
+    above: int = 0
+    keep_tokens: Sequence[str] | None = None
+
+
+class Upload:
+    """A backup that a client sends in pieces. It is kept in memory, like the state in it."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._reader = BackupReader("the uploaded backup")
+        self._chunks: list[bytes] = []
+
+    def append(self, name: str, offset: int, data: bytes) -> None:
+        """Add the next piece, or ignore a repeated one.
+
+        Raises:
+            Refused: an earlier piece is missing, or this one is damaged.
+        """
+        self._check(name)
+        if offset > self._reader.size:
+            raise _invalid(f"offset: {offset}; expected {self._reader.size}, the bytes so far")
+        try:
+            if offset == self._reader.size:
+                self._chunks += self._reader.feed(data)
+        except BackupInvalid as error:
+            raise _invalid(str(error)) from None
+
+    def load(self, name: str, level: int) -> tuple[BackupInfo, Machine]:
+        """Return the complete backup. This may run in a thread.
+
+        Args:
+            level: the newest feature level that all nodes read.
+        Raises:
+            Refused: it is incomplete or invalid, or needs a later version.
+        """
+        self._check(name)
+        try:
+            return self._reader.finish(), Machine.load(snapshot.decode(self._chunks), level)
+        except (BackupInvalid, LevelNotSupported, ValueError) as error:
+            raise _invalid(str(error)) from None
+
+    def _check(self, name: str) -> None:
+        if name != self.name:
+            raise _invalid(
+                f'backup: this node has no upload "{name}", because it was restarted or another '
+                "upload has begun; send the backup again"
+            )
+
+
+def _invalid(detail: str) -> Refused:
+    return Refused(detail, code="backup_invalid", status=409, reason={})
+
+
+def raised_index(last: int, now_ms: int) -> int:
+    """Return the log position at which a restored cluster starts.
+
+    It follows the time, not only the backup: a second restore of the same backup must not grant
+    the tokens of the first one again.
+
+    Args:
+        last: the greatest position and token in the backup.
+        now_ms: time in ms since 1970.
+    """
+    index = (now_ms // 1000 - EPOCH_S) * INDEXES_PER_S
+    # With a clock that is wrong by years, tokens still increase from this backup on.
+    return index if index > last else last + _RAISE_WITHOUT_CLOCK
+
+
+def first_state(
+    upload: Upload, options: RestoreOptions, *, now_ms: int, level: int, newest: int
+) -> FirstState:
+    """Return the state with which a restored cluster begins. This may run in a thread.
+
+    Args:
+        level, newest: the newest feature levels that all founders read, and that this node reads.
+    Raises:
+        Refused: see `Upload.load`; or the operator has not decided about the access tokens.
+    """
+    info, machine = upload.load(options.backup, level)
+    deleted = _tokens_to_delete(machine, options.keep_tokens)
+    now_ms += _lead_ms(machine, info.wall_ms)
+    renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
+    # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
+    term = max(info.term + 1, machine.index // INDEXES_PER_S)
+    head = SnapshotHead(machine.index, term, level=machine.level)
+    chunks = list(snapshot.encode(machine.dump()))
+    # Loaded again, so that this node begins exactly like the others.
+    return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), newest))
+
+
+def _lead_ms(machine: Machine, backup_ms: int) -> int:
+    """Return how far the tokens were ahead of the clock at the backup, as after a high `above`.
+
+    A restore keeps this lead. Otherwise, all restores of the backup would start at one position.
+    """
+    if backup_ms <= EPOCH_S * 1000:
+        return 0
+    last = max(machine.index, machine.tokens.last)
+    return max(0, (EPOCH_S + last // INDEXES_PER_S + 1) * 1000 - backup_ms)
+
+
+def _tokens_to_delete(machine: Machine, keep: Sequence[str] | None) -> list[str]:
+    """Return the access tokens to delete. The backup cannot show which were deleted after it."""
+    tokens = machine.access.tokens.names
+    unknown = sorted(set(keep or ()) - {"*", *tokens})
+    if unknown or (keep is None and tokens):
+        listed = "".join(f"\n  {id} of {token.principal}" for id, token in tokens.items())
+        problem = f'the backup has no token "{unknown[0]}"' if unknown else "not given"
+        raise Refused(
+            f"keep_tokens: {problem}; access tokens that were deleted after the backup would work "
+            f"again, so choose which of these to keep (--keep-tokens all, none or ID,…):{listed}",
+            code="tokens_undecided",
+            status=409,
+            reason={},
+        )
+    return [] if keep is None or "*" in keep else [id for id in tokens if id not in keep]
+
+
+def renew(
+    machine: Machine, *, now_ms: int, above: int = 0, deleted_tokens: Sequence[str] = ()
+) -> None:
+    """Change the state for a new cluster.
+
+    Positions, tokens and ids are raised. All sessions are closed. Requests that waited are withdrawn, because their
+    connections are closed, and the outcomes stored for the old nodes are dropped. Idempotency-Keys are kept.
+    """
+    index = raised_index(max(machine.index, machine.tokens.last, above), now_ms)
+    machine.tokens.last = index - 1
+    for primitive in machine.primitives:
+        primitive.skip_ids(index)
+    commands: list[Command] = [CloseSession(session.id) for session in machine.sessions]
+    commands += map(DeleteToken, deleted_tokens)
+    origins = machine.requests.origins
+    # The first group of a new start withdraws the waits of the previous one.
+    groups = [Group(Origin(node, known.boot + 1), 1, ()) for node, known in origins.items()]
+    requests = tuple(LogRequest(seq, command) for seq, command in enumerate(commands, 1))
+    groups.append(Group(Origin("", 1), 1, requests))
+    machine.apply(index, LogEntry(machine.now_ms, machine.core.wall_ms, tuple(groups)))
+    while machine.sessions.ending:
+        machine.core.continue_ends()
+    origins.clear()
+
+
+def read_backup(file: Path) -> tuple[BackupInfo, Machine]:
+    """Read a backup, and check all of it.
+
+    Raises:
+        BackupInvalid: it is incomplete or damaged.
+        OSError, ValueError: it cannot be read.
+    """
+    reader = BackupReader(str(file))
+    machine = Machine.load(snapshot.decode(read_state(file, reader)))
+    return reader.finish(), machine
+
+
+def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
+    """Write a backup of the data folder with the newest log, including its last entries.
+
+    Raises:
+        FolderUnusable: a folder is in use, is damaged, has no data, or belongs to another cluster than the
+            others.
+    """
+    ends, clusters = {}, {}
+    for folder in folders:
+        with _reading(folder):
+            saved = SavedFolder(folder)
+            ends[folder], clusters[saved.cluster_id()] = saved.end, folder
+    clusters.pop(None, None)
+    if len(clusters) > 1:
+        named = " and ".join(map(str, clusters.values()))
+        raise FolderUnusable(f"{named} belong to different clusters; use the folders of one")
+    # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
+    newest = max(ends, key=ends.__getitem__)
+    with _reading(newest):
+        info, machine = SavedFolder(newest).replay()
+    write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
+
+
+@contextlib.contextmanager
+def _reading(folder: Path) -> Iterator[None]:
+    """Name the folder in the errors of the block."""
+    try:
+        yield
+    except (IdentityMismatch, JournalCorrupt, SnapshotCorrupt, ValueError) as error:
+        raise FolderUnusable(
+            f"{folder}: the folder cannot be read; leave it out, and use those of other nodes, or a "
+            f"backup\nIts node would report: {error}"
+        ) from error
+
+
+class SavedFolder:
+    """The data folder of a node that does not run. It is not changed."""
+
+    def __init__(self, folder: Path) -> None:
+        try:
+            with contextlib.suppress(FileNotFoundError), (folder / LOCK_NAME).open("rb") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise FolderUnusable(f"{folder}: a node uses this folder; stop it first") from None
+        if not (folder / "identity").is_file():
+            raise FolderUnusable(f"{folder}: not the data folder of a node; check the path")
+        disk = _UnchangedDisk(folder)
+        self._identity = Identity.read(disk)
+        self._journal = Journal.open(disk, newest=self._identity.segment)
+        self._snapshots = SnapshotStore(disk)
+        latest = self._snapshots.latest
+        self.end = max(
+            (0, 0) if latest is None else (latest.term, latest.index),
+            (self._journal[-1][2], self._journal[-1][1]) if self._journal else (0, 0),
+        )
+        """Term and position of the last entry."""
+        if self.end <= (0, 1):
+            raise FolderUnusable(f"{folder}: the node has no data; use the folder of another one")
+
+    def cluster_id(self) -> str | None:
+        """Return the id of its cluster; None if the node had not received the members yet."""
+        latest = self._snapshots.latest
+        logged = (command[1:] for command, _, _ in self._journal if command[:1] == MEMBERS)
+        members = next(logged, b"" if latest is None else latest.members)
+        return decode_members(members).cluster_id if members else None
+
+    def replay(self) -> tuple[BackupInfo, Machine]:
+        """Load the snapshot, and apply all entries after it."""
+        latest, machine = self._snapshots.latest, Machine()
+        if latest is not None:
+            machine = Machine.load(snapshot.decode(self._snapshots.chunks(latest)))
+        for command, index, _ in self._journal:
+            if index <= max(machine.index, 1):
+                continue  # Nodes do not apply the first entry either.
+            if command[:1] == REGULAR:
+                machine.apply(index, batch.decode(command[1:]))
+            else:
+                machine.skip(index)
+        info = BackupInfo(
+            cluster=self._identity.cluster,
+            node=self._identity.node,
+            index=machine.index,
+            term=self.end[0],
+            last_token=machine.tokens.last,
+            level=machine.level,
+            wall_ms=machine.core.wall_ms,
+            version=__version__,
+        )
+        return info, machine
+
+
+class _UnchangedDisk:
+    """A folder as a `Disk` that ignores all changes: a journal repairs itself when it is opened."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def names(self) -> list[str]:
+        return sorted(
+            path.name
+            for path in self._folder.iterdir()
+            if path.is_file() and path.name != LOCK_NAME
+        )
+
+    def read(self, name: str) -> bytes:
+        return (self._folder / name).read_bytes()
+
+    def read_at(self, name: str, offset: int, size: int) -> bytes:
+        with (self._folder / name).open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+
+    def size(self, name: str) -> int:
+        return (self._folder / name).stat().st_size
+
+    def create(self, name: str, reserve: int = 0) -> _UnchangedFile:
+        return _UnchangedFile(0)
+
+    def reopen(
+        self, name: str, size: int, *, reserve: int = 0, rewrite_from: int | None = None
+    ) -> _UnchangedFile:
+        return _UnchangedFile(size)
+
+    def rename(self, old: str, new: str) -> None: ...
+    def unlink(self, name: str) -> None: ...
+    def sync_directory(self) -> None: ...
+
+    def free_bytes(self) -> int:
+        return 0
+
+
+class _UnchangedFile:
+    """A `File` that drops what is written."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+
+    def append(self, data: bytes) -> None: ...
+    def sync(self) -> None: ...
+    def close(self) -> None: ...

@@ -1,0 +1,37 @@
+"""Positions that the log proves; `storage/copies.py` compares them to recognize old copies of a data folder."""
+
+from __future__ import annotations
+
+from coterie.replication.base import REGULAR, EngineBase
+from coterie.wire.frames import Append, AppendResponse, Position, RaftMessage
+
+
+def position_at(engine: EngineBase, index: int) -> Position:
+    """Return the position of this node with an entry of its log."""
+    return engine.term, engine.term_at(index) or 0, index
+
+
+def last_committed(engine: EngineBase) -> tuple[int, int]:
+    """Return term and index of the last entry that this node knows to be committed, also after a restart.
+
+    The commit index is not stored. But a leader appends commands only within its window, so they prove
+    that the entries before it are committed.
+    """
+    index = engine.last_index
+    while (
+        index > engine.commit_index and (entry := engine.entry(index)) and entry[1][:1] != REGULAR
+    ):
+        index -= 1
+    index = max(index - engine.settings.window, engine.commit_index)
+    return engine.term_at(index) or 0, index
+
+
+def stored_by_sender(message: RaftMessage, engine: EngineBase) -> Position:
+    """Return a position that the sender of a message has on its disk, after the engine has processed it."""
+    index = 0
+    if type(message) is Append:
+        # Not its entries: a leader sends them before it has stored them.
+        index = min(message.commit_index, engine.commit_index)
+    elif type(message) is AppendResponse and message.success and message.term == engine.term:
+        index = message.next_index - 1
+    return message.term, engine.term_at(index) or 0, index

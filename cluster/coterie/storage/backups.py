@@ -1,0 +1,207 @@
+"""Backups: the state of a running node as a stream, in the format of a snapshot file.
+
+The first chunk is a JSON document, `BackupInfo`. The others are the state, as in a snapshot. The end of
+the format contains a checksum of everything before it, so an incomplete stream is recognised.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from coterie.storage.snapshots import (
+    Dump,
+    SnapshotCorrupt,
+    SnapshotReader,
+    fork_writer,
+    reap,
+    write_snapshot,
+)
+from coterie.wire.frames import SnapshotHead
+
+PIECE_BYTES: Final = 1 << 20
+
+_FORMAT: Final = "coterie backup"
+
+
+class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """Where and when a backup was made.
+
+    Attributes:
+        cluster, node: names of the cluster, and of the node that wrote the backup.
+        index, term: the last log entry that it includes.
+        last_token: the newest fencing token.
+        level: feature level of the cluster.
+        wall_ms: time in ms since 1970.
+        version: of the node.
+    """
+
+    cluster: str
+    node: str
+    index: int
+    term: int
+    last_token: int
+    level: int
+    wall_ms: int
+    version: str
+    format: str = _FORMAT
+
+
+class BackupInvalid(Exception):
+    """The file is not a complete backup; do not use it."""
+
+
+def write_backup(descriptor: int, info: BackupInfo, dump: Dump) -> None:
+    """Write a backup to a pipe or an open file."""
+    chunks = itertools.chain([msgspec.json.encode(info)], dump())
+    head = SnapshotHead(info.index, info.term, level=info.level)
+    write_snapshot(_PipeFile(descriptor), head, chunks)
+
+
+class BackupStream:
+    """A backup in progress: a forked child process writes it to a pipe.
+
+    The child has a copy of the state. It waits while the pipe is full, so a slow reader needs no
+    buffer, and the node continues meanwhile.
+
+    Attributes:
+        pipe: becomes readable when `read` can return more.
+        on_sent: the reader calls it when it has passed on the whole backup.
+    """
+
+    def __init__(
+        self, info: BackupInfo, dump: Dump, on_sent: Callable[[], None] = lambda: None
+    ) -> None:
+        """Start the process.
+
+        Raises:
+            DumpFailed: there are too many files or processes.
+        """
+        self.on_sent = on_sent
+        self._pid, self.pipe = fork_writer(lambda sending: write_backup(sending, info, dump))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process has not ended yet."""
+        return self._pid != 0
+
+    def read(self) -> bytes | None:
+        """Return the next bytes; None if there are none yet; nothing at the end.
+
+        Raises:
+            BackupInvalid: the process failed, so the backup is incomplete.
+        """
+        try:
+            data = os.read(self.pipe, PIECE_BYTES)
+        except BlockingIOError:
+            return None
+        if not data and self.is_running:
+            # A process releases its memory before its descriptors, so this does not block.
+            pid, self._pid = self._pid, 0
+            if status := reap(pid, 0):
+                raise BackupInvalid(f"the process that wrote the backup ended with status {status}")
+        return data
+
+    def kill(self) -> None:
+        """Stop the process, unless it has ended; `read` then soon returns the end."""
+        if self.is_running:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGKILL)
+
+    def close(self) -> None:
+        """Close the pipe after the end."""
+        os.close(self.pipe)
+
+
+class _PipeFile:
+    """A pipe as a `File`."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self.size = 0
+
+    def append(self, data: bytes) -> None:
+        self.size += len(data)
+        rest = memoryview(data)
+        while rest:
+            rest = rest[os.write(self._descriptor, rest) :]
+
+    def sync(self) -> None:
+        """Do nothing: the reader stores the data."""
+
+    def close(self) -> None:
+        """Do nothing: the process ends."""
+
+
+class BackupReader:
+    """Verifies a backup that is read in pieces of any size.
+
+    Args:
+        name: for error messages.
+
+    Attributes:
+        info: None until it is received.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._reader = SnapshotReader(name)
+        self.info: BackupInfo | None = None
+
+    @property
+    def size(self) -> int:
+        """Number of bytes so far."""
+        return self._reader.size
+
+    def feed(self, piece: bytes) -> list[bytes]:
+        """Return the parts of the state that are now complete.
+
+        Raises:
+            BackupInvalid: this is not a backup, or it is damaged.
+        """
+        try:
+            chunks = self._reader.feed(piece)
+        except SnapshotCorrupt as error:
+            raise self._invalid(error.reason) from None
+        if self.info is None and chunks:
+            try:
+                self.info = msgspec.json.decode(chunks.pop(0), type=BackupInfo)
+            except msgspec.MsgspecError:
+                raise self._invalid("this is a snapshot of a node, not a backup") from None
+        return chunks
+
+    def finish(self) -> BackupInfo:
+        """Return the description of the backup after its last piece.
+
+        Raises:
+            BackupInvalid: it is incomplete.
+        """
+        try:
+            self._reader.finish()
+        except SnapshotCorrupt as error:
+            raise self._invalid(error.reason) from None
+        assert self.info is not None
+        return self.info
+
+    def _invalid(self, reason: str) -> BackupInvalid:
+        return BackupInvalid(f"{self._name}: {reason}; use another backup")
+
+
+def read_state(file: Path, reader: BackupReader) -> Iterator[bytes]:
+    """Return the state in a backup in chunks; use it only after the last one.
+
+    Raises:
+        BackupInvalid: the file is not a complete backup.
+        OSError: it cannot be read.
+    """
+    with file.open("rb") as opened:
+        while piece := opened.read(PIECE_BYTES):
+            yield from reader.feed(piece)
+    reader.finish()

@@ -1,0 +1,1 @@
+"""The deterministic simulator: production code with a simulated clock, network and disk."""

@@ -1,0 +1,316 @@
+"""The workload `handles`: programs that use the SDK's locks, semaphores, claims, elections and workers.
+
+Its law, *one holder*: by true time, no two tasks consider the same exclusive thing theirs, and no more
+units of a semaphore than its limit. A task does so while it is inside its block and its lease has time
+left. That includes the time that it needs to stop after a revocation.
+
+An operator revokes grants and sessions. A grant that was taken by force does not count for one TTL:
+by then, its holder must know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from dataclasses import dataclass
+
+from structlog.processors import format_exc_info
+from structlog.testing import capture_logs
+
+from coterie.client.aio import Client
+from coterie.client.holdings import CLAIMED, Candidacy
+from coterie.client.jobs import Job
+from coterie.client.leases.held import Held
+from coterie.client.rpc.retry import Policy, Request, new_key, path_of
+from coterie.client.session import Session
+from coterie.errors import CoterieError
+from jepsen.simulation.network import MS, SECOND
+from jepsen.simulation.processes import LANE, ClientProcess, Servers, deterministic
+from jepsen.simulation.world import World
+
+LAW = "one holder"
+LIMIT = 3
+"""Units of the semaphore. A lock has as many: a shared holder uses one, an exclusive holder all."""
+
+LOOK_US = 50 * MS
+TTLS_S = (1.0, 2.0, 4.0)
+_COLLECTIONS = {"lock": "locks", "semaphore": "semaphores", "ticket": "resources"}
+
+
+@dataclass(eq=False, slots=True)
+class Use:
+    """A task inside the block of a handle."""
+
+    program: Program
+    handle: Held
+    thing: str
+    token: int
+    session: str | None
+    units: float
+
+    def __str__(self) -> str:
+        return f"{self.program.name} with token {self.token} ({self.handle.state})"
+
+
+class Holders:
+    """The tasks that use something, and the check of the law."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.uses: list[Use] = []
+        # By token or session: the true time by which it was taken by force; infinite while that is unknown.
+        self._forced_us: dict[int | str | None, float] = {}
+
+    @contextlib.contextmanager
+    def forcing(self, target: int | str) -> Iterator[None]:
+        """Note that the request in this block takes a token or a session by force."""
+        is_first = target not in self._forced_us
+        before_us = self._forced_us.setdefault(target, math.inf)
+        try:
+            yield
+        except CoterieError as error:
+            if error.definite and is_first:
+                del self._forced_us[target]
+            raise
+        self._forced_us[target] = min(before_us, self._world.now_us)
+
+    def forced_us(self, use: Use) -> float | None:
+        """Return the time by which a grant was taken by force, or None."""
+        keys = self._forced_us.keys() & {use.token, use.session}
+        return min((self._forced_us[key] for key in keys), default=None)
+
+    def check(self) -> None:
+        """Check the law now."""
+        by_thing: dict[str, list[Use]] = {}
+        for use in filter(self._counts, self.uses):
+            by_thing.setdefault(use.thing, []).append(use)
+        for thing, uses in by_thing.items():
+            if sum(use.units for use in uses) > LIMIT:
+                self._world.complain(LAW, f"{thing} is used by {' and '.join(map(str, uses))}")
+
+    def _counts(self, use: Use) -> bool:
+        lease, world = use.handle.lease, self._world
+        if (forced_us := self.forced_us(use)) is None:
+            return use.program.client.clock() < lease.lost_at_ms
+        known_us = forced_us + lease.ttl_ms * MS / (1 - world.plan.drift)
+        return world.now_us > known_us and use.handle.state != "lost"
+
+
+class Program:
+    """A process with a client. It runs several activities, each again and again."""
+
+    def __init__(self, world: World, name: str, servers: Servers, holders: Holders) -> None:
+        self.world = world
+        self.name = name
+        self.holders = holders
+        self.process = process = ClientProcess(world, name, servers)
+        self.rng = rng = process.rng
+        self.client = Client(
+            [f"{address}:1" for address in rng.sample([*servers.hosts], len(servers.hosts))],
+            policy=Policy(attempt_ms=rng.choice((500, 5_000))),
+            timeout_ms=rng.choice((2_000, 10_000)),
+            clock=lambda: int(process.time() * 1_000),
+        )
+
+    def start(self, *activities: Callable[[], Awaitable[None]]) -> None:
+        """Run activities until the faults end, and then close the client."""
+
+        async def repeat(activity: Callable[[], Awaitable[None]]) -> None:
+            while not self.world.is_calm and not self.process.is_ending:
+                with contextlib.suppress(CoterieError):
+                    await activity()
+                await self.sleep(0.3)
+
+        async def run() -> None:
+            async with self.client, asyncio.TaskGroup() as group:
+                self.client._transport()._uses_channels = self.rng.random() < 0.7
+                for activity in activities:
+                    group.create_task(repeat(activity))
+
+        def ended(task: asyncio.Task[None]) -> None:
+            if not task.cancelled():
+                task.result()
+
+        self.process.create_task(run()).add_done_callback(ended)
+
+    async def sleep(self, most_s: float) -> None:
+        """Wait for a random time."""
+        await asyncio.sleep(most_s * self.rng.random())
+
+    @contextlib.asynccontextmanager
+    async def session(self) -> AsyncIterator[Session]:
+        """Open a session for a block."""
+        async with self.client.session(ttl=self.rng.choice(TTLS_S), name=self.name) as session:
+            yield session
+
+    async def work(self, handle: Held, things: dict[str, int], units: int = LIMIT) -> None:
+        """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
+        session = getattr(handle, "session", None)
+        uses = [
+            Use(self, handle, thing, token, session and session.id, units)
+            for thing, token in things.items()
+        ]
+        self.world.count(f"handles: {handle.kind}s used")
+        self.world.say(self.name, f"uses {things}")
+        self.holders.uses += uses
+        self.holders.check()
+        try:
+            await self.sleep(self.rng.choice((0.05, 0.05, 0.5, 0.5, 3.0)))
+            # After force, only the SDK ends the work.
+            while any((self.holders.forced_us(use) or math.inf) < math.inf for use in uses):
+                await self.sleep(0.5)
+        except asyncio.CancelledError:
+            self.world.count("handles: uses cancelled")
+            await self.sleep(0.3)
+            raise
+        finally:
+            self.world.say(self.name, f"stops using {things}")
+            for use in uses:
+                self.holders.uses.remove(use)
+
+    # ---- activities -----------------------------------------------------------------------------
+
+    async def hold(self) -> None:
+        """Let several tasks of one session acquire things."""
+        async with self.session() as session, asyncio.TaskGroup() as group:
+            for _ in range(self.rng.randint(1, 3)):
+                group.create_task(self._take_turns(session))
+
+    async def _take_turns(self, session: Session) -> None:
+        rng = self.rng
+        for _ in range(rng.randint(2, 10)):
+            turn = rng.choice((self._lock, self._lock, self._locks, self._units, self._claim))
+            with contextlib.suppress(CoterieError, TimeoutError):
+                async with asyncio.timeout(rng.choice((None, None, 0.01, 1.0))):
+                    await turn(session, rng.choice((0, 1, 10)))
+            await self.sleep(0.2)
+
+    async def _lock(self, session: Session, wait_s: float) -> None:
+        name, is_shared = self.rng.choice("ab"), self.rng.random() < 0.2
+        async with session.lock(name, wait=wait_s, shared=is_shared) as lock:
+            await self.work(lock, {f"lock {name}": lock.token}, 0.01 if is_shared else LIMIT)
+
+    async def _locks(self, session: Session, wait_s: float) -> None:
+        async with session.locks("a", "b", wait=wait_s) as locks:
+            await self.work(locks, {f"lock {name}": token for name, token in locks.tokens.items()})
+
+    async def _units(self, session: Session, wait_s: float) -> None:
+        if self.rng.random() < 0.3:
+            await self.client.semaphore("s").set_limit(LIMIT)
+        async with session.semaphore("s", units=self.rng.randint(1, LIMIT), wait=wait_s) as units:
+            await self.work(units, {"semaphore s": units.token}, units.units)
+
+    async def _claim(self, session: Session, wait_s: float) -> None:
+        async with session.claim("r", ticket=self.rng.choice((None, "t")), wait=wait_s) as claim:
+            await self.work(claim, {f"ticket {claim.ticket}": claim.token})
+
+    async def offer(self) -> None:
+        """Issue a ticket, and end it by a revocation or with its session."""
+        async with self.session() as session:
+            offer = await session.issue("r", self.rng.choice("ttu"))
+            await self.sleep(8.0)
+            if self.rng.random() < 0.5:
+                await offer.revoke()
+
+    async def lead(self) -> None:
+        """Be a candidate, until the program resigns or stops."""
+
+        async def lead(leadership: Candidacy) -> None:
+            await self.work(leadership, {"leadership": leadership.token})
+
+        election = self.client.election("e", ttl=self.rng.choice(TTLS_S))
+        self.process.call_later(15 * self.rng.random(), election.stop)
+        await election.run(lead, signals=False)
+
+    async def serve(self) -> None:
+        """Run a worker until it is stopped."""
+
+        async def handle(job: Job) -> None:
+            await self.work(job, {f"job {job.id}": job.token})
+            if self.rng.random() < 0.3:
+                await job.release()
+
+        worker = self.client.worker("t", handle=handle, concurrency=self.rng.randint(1, 3))
+        grace_s = self.rng.choice((0, 1))
+        self.process.call_later(10 * self.rng.random(), lambda: worker.stop(grace=grace_s))
+        await worker.run(signals=False)
+
+    async def put(self) -> None:
+        """Put a job."""
+        await self.client.tube("t").put("work", ttr=self.rng.choice(TTLS_S))
+        await self.sleep(1.5)
+
+    async def operate(self) -> None:
+        """Take a grant or its session away; preferably one whose response is still on its way."""
+        rng, used = self.rng, {use.token for use in self.holders.uses}
+        grants = [
+            (session.id, kind, name, part, token)
+            for session in self.world.timeline.machine.sessions
+            for (kind, name, part), token in session.owned.items()
+            if (kind != "ticket" or part.startswith(CLAIMED))
+            and rng.random() < (0.05 if token in used else 0.5)
+        ]
+        if not grants:
+            return
+        session, kind, name, part, token = rng.choice(grants)
+        how = rng.choice(("revoke", "revoke", "force", "release"))
+        verb = "release" if how == "release" else "revoke"
+        body = {"session": session} if how == "release" else {"force": how == "force"}
+        if how == "revoke":
+            body["wait"] = rng.choice((0, 1))
+        target = session if rng.random() < 0.2 else token
+        if target == token:
+            body |= {"token": token} | (
+                {"ticket": part.removeprefix(CLAIMED)} if kind == "ticket" else {}
+            )
+            request = Request("POST", path_of(_COLLECTIONS[kind], name, verb), body, key=new_key())
+        elif how == "release":
+            request = Request("DELETE", path_of("sessions", session), key=new_key())
+        else:
+            request = Request("POST", path_of("sessions", session, verb), body, key=new_key())
+        self.world.say(self.name, f"{how}: {target}")
+        # A release in the name of the holder takes the grant at once, like force.
+        with contextlib.nullcontext() if how == "revoke" else self.holders.forcing(target):
+            await self.client.call(request)
+        self.world.count(f"handles: operator's {how}s")
+
+
+@contextlib.contextmanager
+def running(world: World) -> Iterator[None]:
+    """Run the programs during a block."""
+    rng = world.lots("handles")
+    with deterministic(world), capture_logs([format_exc_info]) as logs:
+        servers, holders = Servers(world), Holders(world)
+        operator, *programs = (
+            Program(world, name, servers, holders) for name in ("operator", "p1", "p2", "p3")
+        )
+        # Each seed leaves out some activities, so that the others meet more often.
+        names = [name for name in ("hold", "hold", "offer", "lead", "serve") if rng.random() < 0.6]
+        for program in programs:
+            program.start(*(getattr(program, name) for name in names or ["hold"]))
+        operator.start(operator.operate, *([operator.put] if "serve" in names else []))
+
+        def watch() -> Generator[int, None, None]:
+            while True:
+                yield LOOK_US
+                servers.end_stopped()
+                holders.check()
+                for log in logs:
+                    if "exception" in log:
+                        world.complain("no exception in a gateway", log["exception"])
+                logs.clear()
+                if not world.is_calm and rng.random() < 0.02:
+                    process, fault = rng.choice(programs).process, rng.choice(("paused", "cut"))
+                    for_us = rng.randrange(5 * SECOND)
+                    setattr(process, f"{fault}_us", world.now_us + for_us)
+                    world.say(process.name, f"is {fault} for {for_us / SECOND:.3f} s")
+
+        world.spawn(watch(), lane=LANE)
+        try:
+            yield
+        finally:
+            for program in (operator, *programs):
+                program.process.end()
+            servers.end_stopped(everywhere=True)

@@ -1,0 +1,403 @@
+"""The plan of a seed: network, number of nodes, faults and their intensity.
+
+It depends only on the seed and the fixed settings. By default, each seed leaves out some faults, so
+that every fault is also tested without the others.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from jepsen.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
+from jepsen.simulation.workloads import HANDLES
+
+APPEND_ANSWER_TAG, VOTE_REQUEST_TAG, VOTE_ANSWER_TAG = 3, 5, 6
+
+SLOW_ANSWERS = replace(
+    HARSH,
+    name="slow-answers",
+    special={APPEND_ANSWER_TAG: MessageRule(late=0.4, late_us=6 * SECOND)},
+)
+REPEATED_VOTES = replace(
+    HARSH,
+    name="repeated-votes",
+    special={VOTE_ANSWER_TAG: MessageRule(repeated=0.9)},
+)
+
+LOSSY = replace(HARSH, name="lossy", lost=0.25, slow=0.3)
+QUIET = replace(TCP, name="quiet", slow=0.0)
+
+# Weights of the faults in faults.py, by name.
+ALL_FAULTS: Mapping[str, int] = {
+    "crash": 10,
+    "crash_most": 2,
+    "crash_in_election": 2,
+    "partition": 5,
+    "one_way": 4,
+    "see_saw": 1,
+    "overtake": 1,
+    "pause": 4,
+    "reset": 4,
+    "clog": 2,
+    "slow_disk": 2,
+    "wrong_clock": 2,
+    "transfer": 4,
+    "sick_disk": 1,
+    "flip": 1,
+    "idle_restart": 2,
+    "stall": 3,
+    "pause_all": 1,
+    "cut_install": 6,
+}
+
+# Faults of clusters that have spare nodes; see operators.py.
+MEMBER_FAULTS: Mapping[str, int] = {
+    "reshape": 12,
+    "wipe": 4,
+    "set_back": 4,
+    "move": 4,
+    "edit_peers": 3,
+    "init_again": 2,
+    "restore_twice": 3,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """All settings of a run.
+
+    Attributes:
+        seconds: virtual duration of the phase with faults.
+        spares: number of further nodes, which can be added.
+        faults: weights by name; others do not happen.
+        gap_us: minimum and maximum time between two faults.
+        kill_only: no power losses.
+        stop_share: probability that the process dies at a disk operation.
+        snapshot_entries: number of entries between snapshots; None: almost never.
+        clients: number of clients.
+        think_us: mean pause of a client between two commands.
+        read_share: fraction of reads.
+        key_share: fraction of commands with an Idempotency-Key.
+        window: maximum number of uncommitted entries of a leader.
+        threaded: disk syncs run in a thread, and requests are accepted meanwhile. Decoding a
+            received snapshot takes time.
+        lull_us: clients repeatedly pause for this time, and renew no sessions.
+        queue: capacity of a leader for requests; small queues are often full.
+        append_bytes_max: with small values, followers catch up in many steps.
+        election_max: maximum election timeout in seconds; small values cause concurrent elections.
+        laws: names of the liveness checks in laws.py that apply.
+        drift: clocks run at 1 ± this.
+        stock: use the library without guards.
+        workload: name of the module in workloads/.
+        versions: nodes start with an earlier version, and are upgraded to `tests.next_version` and back.
+        slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
+            ends in one step, so only the rules for all workloads are checked.
+    """
+
+    seed: int
+    nodes: int
+    weather: LinkQuality
+    seconds: float
+    faults: Mapping[str, int] = field(default_factory=lambda: dict(ALL_FAULTS))
+    gap_us: tuple[int, int] = (300 * MS, 2 * SECOND)
+    kill_only: bool = False
+    stop_share: float = 0.0
+    snapshot_entries: int | None = 40
+    clients: int = 4
+    think_us: int = 120 * MS
+    read_share: float = 0.25
+    key_share: float = 0.85
+    window: int = 1
+    threaded: bool = False
+    lull_us: int = 0
+    queue: int = 50_000
+    append_bytes_max: int = 4 << 20
+    election_max: float = 0.9
+    laws: tuple[str, ...] = ()
+    drift: float = 0.1
+    stock: bool = False
+    workload: str = "locks"
+    versions: bool = False
+    spares: int = 0
+    slow_ends: bool = False
+    faults_while_founding: bool = False
+
+    def describe(self) -> str:
+        """Return a summary for the head of the trace."""
+        faults = ",".join(sorted(self.faults)) or "none"
+        return (
+            f"{self.nodes} nodes, {self.spares} spare, {self.weather.name}, {self.seconds:g} s, faults {faults}, "
+            f"{'kill only' if self.kill_only else 'power loss'}, stops {self.stop_share:g}, "
+            f"compaction every {self.snapshot_entries}, queue of {self.queue}, "
+            f"lulls of {self.lull_us // SECOND} s, {self.clients} clients, {self.workload}"
+            f"{', two versions' if self.versions else ''}"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """Settings from the command line; None: random.
+
+    `versions` is the share of seeds with two versions, `spares` of those with an operator.
+    """
+
+    weather: LinkQuality | None = None
+    nodes: int | None = None
+    faults: Mapping[str, int] | None = None
+    kill_only: bool | None = None
+    stop_share: float | None = None
+    snapshot_entries: int | None = None
+    read_share: float = 0.25
+    window: int | None = None
+    lull_us: int = 0
+    append_bytes_max: int | None = None
+    election_max: float | None = None
+    clients: int | None = None
+    think_us: int | None = None
+    gap_us: tuple[int, int] | None = None
+    laws: tuple[str, ...] = ()
+    is_swarm: bool = True
+    versions: float = 0.0
+    spares: float = 0.4
+    slow_ends: bool = False
+
+
+_WITHOUT_RARE = {k: v for k, v in ALL_FAULTS.items() if k not in ("flip", "sick_disk", "pause_all")}
+
+_STORM = {**_WITHOUT_RARE, "crash": 40, "crash_most": 12}
+
+UPGRADES: Mapping[str, int] = {"swap_version": 10, "finish_upgrade": 4}
+
+PROFILES: Mapping[str, Profile] = {
+    "mixed": Profile(versions=0.4),
+    "operators": Profile(spares=1.0, versions=0.1, gap_us=(100 * MS, 1_500 * MS)),
+    "upgrades": Profile(
+        weather=TCP,
+        nodes=3,
+        faults={"crash": 4, "partition": 2, "transfer": 2, "cut_install": 2},
+        is_swarm=False,
+        stop_share=0.0,
+        versions=1.0,
+    ),
+    "tcp": Profile(weather=TCP),
+    "harsh": Profile(weather=HARSH),
+    "kill": Profile(weather=TCP, kill_only=True, stop_share=0.0),
+    "stops": Profile(
+        weather=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
+    ),
+    "compacting": Profile(weather=HARSH, snapshot_entries=10),
+    "slow-ends": Profile(snapshot_entries=10, read_share=0.05, slow_ends=True),
+    "handover": Profile(faults={"transfer": 10, "crash": 3, "partition": 2, "pause": 2}),
+    "slow-answers": Profile(
+        weather=SLOW_ANSWERS,
+        nodes=5,
+        faults={"see_saw": 10, "crash": 1},
+        is_swarm=False,
+        kill_only=False,
+        stop_share=0.0,
+        snapshot_entries=1_000,
+        window=12,
+        clients=12,
+        think_us=20 * MS,
+        append_bytes_max=16 << 10,
+        gap_us=(1_500 * MS, 3 * SECOND),
+    ),
+    "tails": Profile(
+        weather=LOSSY,
+        faults={"see_saw": 10, "crash": 10, "crash_most": 2},
+        is_swarm=False,
+        kill_only=False,
+        stop_share=0.0,
+        snapshot_entries=1_000,
+        window=12,
+        clients=12,
+        think_us=20 * MS,
+        append_bytes_max=8 << 10,
+        gap_us=(300 * MS, 1_500 * MS),
+    ),
+    "elections": Profile(
+        weather=TCP,
+        faults={"crash_in_election": 10, "crash": 5},
+        is_swarm=False,
+        kill_only=False,
+        stop_share=0.0,
+        election_max=0.42,
+        gap_us=(500 * MS, 1_500 * MS),
+    ),
+    "two-tails": Profile(
+        faults={"two_tails": 10, "see_saw": 4, "crash": 5}, gap_us=(300 * MS, 1_500 * MS)
+    ),
+    # Also in the current segment, where only incomplete writes may be removed.
+    "rot": Profile(
+        nodes=5, faults={"flip_journal": 4, "flip": 4, "crash": 3}, gap_us=(SECOND, 3 * SECOND)
+    ),
+    "overtaken": Profile(
+        weather=TCP,
+        faults={"overtake": 1},
+        kill_only=True,
+        stop_share=0.0,
+        gap_us=(2 * SECOND, 4 * SECOND),
+    ),
+    "idle": Profile(
+        weather=QUIET,
+        nodes=3,
+        faults={"idle_restart": 1},
+        is_swarm=False,
+        stop_share=0.0,
+        clients=2,
+        lull_us=20 * SECOND,
+        gap_us=(2 * SECOND, 4 * SECOND),
+    ),
+    "repeated-votes": Profile(
+        weather=REPEATED_VOTES,
+        nodes=5,
+        faults={"crash": 10, "crash_most": 3, "pause": 6},
+        is_swarm=False,
+        kill_only=False,
+        stop_share=0.0,
+    ),
+    "partitions": Profile(
+        weather=TCP,
+        faults={"partition": 10, "pause": 3, "one_way": 3},
+        is_swarm=False,
+        kill_only=True,
+        stop_share=0.0,
+        read_share=0.7,
+        clients=8,
+        think_us=20 * MS,
+        gap_us=(500 * MS, 1_500 * MS),
+    ),
+    # All faults all the time, and each crash is a power loss.
+    "storm-tcp": Profile(
+        weather=TCP, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
+    ),
+    "storm-harsh": Profile(
+        weather=HARSH, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
+    ),
+    "calm-compacting": Profile(
+        weather=TCP,
+        nodes=3,
+        faults={"partition": 5, "pause": 4, "reset": 4},
+        is_swarm=False,
+        kill_only=True,
+        stop_share=0.0,
+    ),
+    "calm": Profile(weather=TCP, faults={}, stop_share=0.0, kill_only=True),
+    # Clusters with few faults, which also allow liveness checks.
+    "quiet": Profile(
+        weather=QUIET,
+        faults={},
+        stop_share=0.0,
+        kill_only=True,
+        window=1,
+        laws=("followers apply at once", "a leader is there"),
+    ),
+    "returning": Profile(
+        weather=QUIET,
+        faults={"away": 1},
+        stop_share=0.0,
+        kill_only=True,
+        gap_us=(3 * SECOND, 4 * SECOND),
+        laws=("a healthy leader stays", "a leader is there"),
+    ),
+    "planned": Profile(
+        weather=QUIET,
+        faults={"hand_over": 1},
+        stop_share=0.0,
+        kill_only=True,
+        is_swarm=False,
+        snapshot_entries=1_000,
+        clients=8,
+        think_us=15 * MS,
+        gap_us=(SECOND, 2 * SECOND),
+        laws=("a leader is there", "a hand-over works"),
+    ),
+}
+
+
+def make_plan(
+    seed: int,
+    *,
+    profile: str = "mixed",
+    nodes: int | None = None,
+    seconds: float = 25.0,
+    stock: bool = False,
+    workload: str = "locks",
+) -> Plan:
+    """Return a random plan.
+
+    Raises:
+        KeyError: unknown profile.
+    """
+    fixed = PROFILES[profile]
+    rng = random.Random(f"{seed}/plan")
+    weather = rng.choice((TCP, HARSH))
+    drawn_nodes = rng.choice((3, 3, 5))
+    kill_only = rng.random() < 0.25
+    stop_share = rng.choice((0.0, 0.0, 0.001, 0.003))
+    snapshot_entries = rng.choice((10, 40, 40, 40, None))
+    faults = {name: weight for name, weight in ALL_FAULTS.items() if rng.random() < 0.7}
+    gap_us = rng.choice(((50 * MS, 800 * MS), (300 * MS, 2 * SECOND), (SECOND, 5 * SECOND)))
+    clients = rng.choice((2, 3, 4, 6))
+    think_us = rng.choice((40 * MS, 100 * MS, 250 * MS))
+    drift = rng.choice((0.0, 0.02, 0.1))
+    window = rng.choice((1, 1, 1, 8))
+    threaded = rng.random() < 0.4
+    key_share = rng.choice((0.9, 0.9, 0.3))
+    append_bytes_max = rng.choice((4 << 20, 4 << 20, 16 << 10))
+    election_max = rng.choice((0.9, 0.9, 0.9, 0.43))
+    queue = rng.choice((50_000, 3, 1))
+    if not (fixed.weather or weather).stream:
+        # If the network repeats a request, one copy can be accepted and the other one refused.
+        queue = 50_000
+    if queue < 50_000:
+        clients, think_us = 3 * clients, think_us // 3
+    lull_us = rng.choice((0, 0, 8 * SECOND))
+    spares = 2 if rng.random() < fixed.spares and not stock and fixed.faults is None else 0
+    if spares:
+        faults |= MEMBER_FAULTS
+    if fixed.faults is not None:
+        faults, lull_us = dict(fixed.faults), fixed.lull_us
+    if fixed.snapshot_entries is not None:
+        snapshot_entries = fixed.snapshot_entries
+    if not fixed.is_swarm:
+        gap_us, clients, think_us, drift = (100 * MS, 1_200 * MS), 4, 100 * MS, 0.1
+        snapshot_entries = fixed.snapshot_entries or 40
+    gap_us = fixed.gap_us or gap_us
+    clients = clients if fixed.clients is None else fixed.clients
+    think_us = fixed.think_us or think_us
+    # The law of the handles needs revocations, which the earlier version does not have.
+    versions = not stock and rng.random() < fixed.versions and workload != HANDLES
+    if versions:
+        faults = {**faults, **UPGRADES}
+    return Plan(
+        seed=seed,
+        nodes=nodes or fixed.nodes or drawn_nodes,
+        weather=fixed.weather or weather,
+        seconds=seconds,
+        faults=faults,
+        gap_us=gap_us,
+        kill_only=kill_only if fixed.kill_only is None else fixed.kill_only,
+        stop_share=stop_share if fixed.stop_share is None else fixed.stop_share,
+        snapshot_entries=snapshot_entries,
+        clients=clients,
+        think_us=think_us,
+        read_share=fixed.read_share,
+        key_share=key_share,
+        window=fixed.window or window,
+        threaded=threaded,
+        lull_us=lull_us,
+        queue=queue,
+        append_bytes_max=fixed.append_bytes_max or append_bytes_max,
+        election_max=fixed.election_max or (0.9 if fixed.laws else election_max),
+        laws=fixed.laws,
+        drift=drift,
+        stock=stock,
+        workload=workload,
+        versions=versions,
+        spares=spares,
+        slow_ends=fixed.slow_ends or (workload == HANDLES and rng.random() < 0.3),
+        faults_while_founding=spares > 0 and rng.random() < 0.2,
+    )

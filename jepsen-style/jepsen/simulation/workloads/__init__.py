@@ -1,0 +1,98 @@
+"""Workloads: the operations of simulated clients, and the checks of their outcomes.
+
+A workload has a *turn* or a *life*, which clients run during faults, and a *checker*. The checker receives
+all committed entries in order, with a state machine that never crashes, and reports violated rules.
+These rules are checked for all workloads already (timeline.py, run.py): replies agree with the log,
+repeats take effect once, waiters get an outcome, sessions end in time, tokens increase, and all nodes
+have the same state.
+
+To add a workload, create a module such as `workloads/boxes.py`. `--workload boxes` and random seeds find
+it by its name:
+
+    class BoxChecker(Checker):
+        def __init__(self, complain: Complain) -> None:
+            super().__init__(complain)
+            self._held: dict[str, tuple[str, int]] = {}  # name → session and token
+
+        def applied(self, entry: Entry) -> None:
+            for name, (session, _) in list(self._held.items()):
+                if session in entry.gone:
+                    del self._held[name]
+            for request, command, outcome in entry.fresh:
+                if isinstance(outcome, BoxTaken):
+                    entry.gave(outcome.token, outcome)
+                    if outcome.name in self._held:
+                        self.complain("one owner of a box", f"{outcome} at {entry.index}")
+                    self._held[outcome.name] = (outcome.session, outcome.token)
+                    self.count("taken")
+
+        def check(self, machine: Machine) -> None:
+            ...  # compare the state machine with the checker
+
+    def turn(client: Client, session: Session) -> Part:
+        taken = yield from client.call(TakeBox(session.id, client.rng.choice(("b1", "b2"))))
+        session.note(taken)  # checks whether the session has ended
+        yield Pause(20 * MS)
+
+    WORKLOAD = Workload("boxes", checker=BoxChecker, turn=turn)
+
+Each workload needs its own names of objects, because they share a state machine in `mixed` runs.
+"""
+
+from __future__ import annotations
+
+import importlib
+import pkgutil
+import random
+from collections.abc import Sequence
+
+from jepsen.simulation.workloads.base import Checker, Workload
+
+__all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "draw", "find", "names"]
+
+DEFAULT = "locks"
+MIXED = "mixed"
+HANDLES = "handles"
+"""The programs of `jepsen.simulation.handles`, which run instead of the clients of this package."""
+
+_LOCKS_SHARE, _MIXED_SHARE, _HANDLES_SHARE = 0.4, 0.25, 0.2
+
+
+def names() -> list[str]:
+    """Return the names of all workloads, sorted."""
+    return sorted(module.name for module in pkgutil.iter_modules(__path__) if module.name != "base")
+
+
+def find(text: str) -> list[Workload]:
+    """Return a workload, several ones separated by commas, or all of them ("mixed").
+
+    Raises:
+        KeyError: unknown workload.
+    """
+    if text == HANDLES:
+        return []
+    known = names()
+    wanted = known if text == MIXED else text.split(",")
+    for name in wanted:
+        if name not in known:
+            raise KeyError(
+                f"unknown workload {name!r}; expected one of {', '.join([*known, HANDLES, MIXED])}"
+            )
+    found = [importlib.import_module(f"{__name__}.{name}").WORKLOAD for name in wanted]
+    for name, workload in zip(wanted, found, strict=True):
+        assert workload.name == name, (
+            f"{name}.py defines the workload {workload.name}; expected {name}"
+        )
+    return found
+
+
+def draw(seed: int, among: Sequence[str] | None = None) -> str:
+    """Return the random workload of a seed. Locks are the most frequent one."""
+    others = [name for name in (names() if among is None else among) if name != DEFAULT]
+    if among is None and random.Random(f"{seed}/handles?").random() < _HANDLES_SHARE:
+        return HANDLES
+    rng = random.Random(f"{seed}/workload")
+    lot = rng.random()
+    if not others or lot < _LOCKS_SHARE:
+        return DEFAULT
+    return MIXED if lot < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)

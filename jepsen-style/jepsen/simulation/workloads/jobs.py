@@ -1,0 +1,429 @@
+"""Jobs: producers, and workers that are too slow, forget jobs, or cancel them.
+
+The checker tracks jobs and reservations by the outcomes, and compares them with the state machine.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from coterie.api.failures import Failure
+from coterie.api.jobs import (
+    BuryJob,
+    CancelJob,
+    CancelKey,
+    Cancelled,
+    DeadLetter,
+    DeleteJob,
+    DuplicateKey,
+    JobDeleted,
+    JobKicked,
+    JobMoved,
+    JobPut,
+    KeepTubes,
+    KickJob,
+    KickTube,
+    OneReserved,
+    PauseTube,
+    PurgeTube,
+    PutJob,
+    ReleaseJob,
+    Reservation,
+    Reserved,
+    ReserveJob,
+    ReserveJobs,
+    ReturnJob,
+    Touched,
+    TouchJob,
+    TubeKicked,
+    TubePurged,
+    TubesKept,
+)
+from coterie.api.limits import JOB_DATE_MARGIN_MS
+from coterie.api.schema.base import Command, Outcome
+from coterie.machine.machine import Machine
+from jepsen.simulation.clients import Client, Part, Pause, Session, Story
+from jepsen.simulation.network import MS
+from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
+from tests.machine.drive import listed
+
+TUBES = ("letters", "pictures")
+DEAD = "undeliverable"
+
+
+@dataclass(slots=True)
+class Held:
+    """A reservation in the checker."""
+
+    token: int
+    session: str | None
+    until_ms: int
+
+
+@dataclass(slots=True)
+class Live:
+    """A job in the checker.
+
+    Attributes:
+        due_ms: cluster time before which it cannot be reserved from its tube.
+        date_ms: wall time at which its delay must have ended.
+    """
+
+    tube: str
+    key: str | None
+    ttr_ms: int
+    due_ms: int
+    date_ms: int | None
+    held: Held | None = None
+    lost: Held | None = None  # In this entry, by the end of its session.
+
+
+class JobChecker(Checker):
+    """Check that jobs are not lost, early or reserved twice, and that a cancel has one outcome."""
+
+    def __init__(self, complain: Complain) -> None:
+        super().__init__(complain)
+        self._live: dict[int, Live] = {}
+        self._gone: dict[int, str] = {}
+        # By session.
+        self._kept: dict[str, dict[str, None]] = {}
+
+    def applied(self, entry: Entry) -> None:
+        """Process expired reservations and ended sessions, then the outcomes in order."""
+        wall_ms = entry.machine.core.wall_ms
+        for job in self._live.values():
+            if job.date_ms is not None and job.date_ms <= wall_ms:
+                job.due_ms = 0
+            job.lost = None
+            if job.held is None:
+                continue
+            if job.held.until_ms <= entry.now_ms:
+                job.held = None
+                self.count("timed out")
+            elif job.held.session in entry.gone:
+                job.held, job.lost = None, job.held
+        for event in entry.events:
+            if event.kind == "tube" and event.what == "dead_lettered":
+                job = self._live[dict(event.more)["job"]]
+                job.tube, job.key = event.name, None
+                self.count("dead-lettered")
+        for _, command, outcome in entry.fresh:
+            self._look(entry, command, outcome)
+        self._purged(entry)
+        for job in self._live.values():
+            if job.held is not None and job.held.session in entry.gone:
+                job.held = None  # The job was reserved and lost in the same entry.
+        for session in entry.gone:
+            self._kept.pop(session, None)
+        self._compare(entry.index, entry.machine)
+
+    def _look(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:
+        if isinstance(outcome, JobPut) and isinstance(command, PutJob):
+            self._put(entry, command, outcome)
+        elif isinstance(outcome, Reserved) and isinstance(command, ReserveJobs):
+            for one in outcome.jobs:
+                self._reserved(entry, one, command.session, is_in_turn=True)
+        elif isinstance(outcome, OneReserved) and isinstance(command, ReserveJob):
+            self._reserved(entry, outcome.reservation, command.session, is_in_turn=False)
+        elif isinstance(outcome, DuplicateKey):
+            if outcome.job not in self._live:
+                self.complain("jobs", f"{outcome} at {entry.index}: the job does not exist")
+            self.count("duplicate")
+        elif isinstance(outcome, Cancelled):
+            self._cancelled(entry, outcome)
+        elif isinstance(outcome, TubeKicked) and outcome.kicked:
+            for job in self._live.values():
+                if job.tube == outcome.tube:
+                    job.due_ms = 0
+        elif isinstance(outcome, JobKicked) and outcome.kicked:
+            self._live[outcome.job].due_ms = 0
+        elif isinstance(outcome, (JobDeleted, JobMoved, Touched)):
+            self._done(entry, command, outcome)
+        elif isinstance(outcome, TubesKept) and isinstance(command, KeepTubes):
+            kept = self._kept.setdefault(command.session, {})
+            for name in command.drop:
+                kept.pop(name, None)
+            kept |= dict.fromkeys(command.keep)
+            self.count("tubes kept")
+
+    def _put(self, entry: Entry, command: PutJob, outcome: JobPut) -> None:
+        if outcome.job in self._live or outcome.job in self._gone:
+            self.complain("jobs", f"{outcome} at {entry.index}: the id was already used")
+        for number, job in self._live.items():
+            if command.key is not None and (job.tube, job.key) == (command.tube, command.key):
+                self.complain(
+                    "one job per key",
+                    f"{outcome} at {entry.index} has the same key as job {number}",
+                )
+        due_ms, date_ms = _times(entry, command)
+        self._live[outcome.job] = Live(command.tube, command.key, command.ttr_ms, due_ms, date_ms)
+        self.count("put")
+
+    def _reserved(
+        self, entry: Entry, one: Reservation, session: str | None, *, is_in_turn: bool
+    ) -> None:
+        entry.gave(one.token, one)
+        job = self._live.get(one.job)
+        where = f"{one} at {entry.index}"
+        if job is None:
+            self.complain("exactly one end of a job", f"{where}: {self._gone.get(one.job)}")
+            return
+        if job.held is not None and job.held.session not in entry.gone:
+            self.complain(
+                "one worker at a time", f"{where} while the job is reserved by {job.held}"
+            )
+        if is_in_turn and job.due_ms > entry.now_ms:
+            self.complain(
+                "no job early", f"{where}: due at {job.due_ms}, but the time is {entry.now_ms}"
+            )
+        job.due_ms = 0
+        job.held = Held(one.token, session, entry.now_ms + one.ttr_ms)
+        self.count("reserved")
+
+    def _cancelled(self, entry: Entry, outcome: Cancelled) -> None:
+        job = None if outcome.job is None else self._live.get(outcome.job)
+        where = f"{outcome} at {entry.index}"
+        if outcome.cancelled:
+            assert outcome.job is not None
+            if job is None:
+                self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
+            elif job.held is not None and job.held.session not in entry.gone:
+                self.complain(
+                    "no worker after a cancel", f"{where} while the job is reserved by {job.held}"
+                )
+            self._end(outcome.job, "cancelled")
+        elif outcome.state == "reserved":
+            if job is None or (job.held or job.lost) is None:
+                self.complain("no worker after a cancel", f"{where}: the job is not reserved")
+            self.count("too late to cancel")
+        elif job is not None:
+            self.complain("exactly one end of a job", f"{where}: the job exists")
+
+    def _done(
+        self, entry: Entry, command: Command | None, outcome: JobDeleted | JobMoved | Touched
+    ) -> None:
+        """Check a command with a token, or the deletion of a job without a reservation."""
+        assert isinstance(command, (DeleteJob, ReleaseJob, BuryJob, TouchJob, ReturnJob))
+        job = self._live.get(outcome.job)
+        where = f"{outcome} for {command} at {entry.index}"
+        if job is None:
+            self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
+            return
+        tokens = [held.token for held in (job.held, job.lost) if held is not None]
+        if command.token is None:
+            if job.held is not None and job.held.session not in entry.gone:
+                self.complain(
+                    "one worker at a time", f"{where} while the job is reserved by {job.held}"
+                )
+        elif command.token not in tokens:
+            self.complain("a late token is stale", f"{where}: the valid tokens are {tokens}")
+        if isinstance(outcome, JobDeleted):
+            self._end(outcome.job, "deleted")
+        elif isinstance(outcome, Touched):
+            if outcome.expires_in_ms < job.ttr_ms:
+                self.complain("a touch gives a whole TTR", f"{where}: the TTR is {job.ttr_ms} ms")
+            if job.held is not None:
+                job.held.until_ms = entry.now_ms + outcome.expires_in_ms
+        else:
+            job.held = None
+            is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error
+            if is_delayed and outcome.state != "delayed":
+                self.complain("no job early", where)
+            if isinstance(command, ReleaseJob) and outcome.state == "delayed":
+                job.due_ms, job.date_ms = _times(entry, command)
+            self.count(type(command).__name__.removesuffix("Job").lower())
+
+    def _purged(self, entry: Entry) -> None:
+        """Check that the purged jobs existed, and that their number is correct."""
+        answers = [outcome for _, _, outcome in entry.fresh if isinstance(outcome, TubePurged)]
+        events = [event for event in entry.events if event.what == "purged"]
+        if len(events) != sum(answer.purged for answer in answers):
+            self.complain("exactly one end of a job", f"{answers} at {entry.index}: {events}")
+        for event in events:
+            number = dict(event.more)["job"]
+            if number not in self._live:
+                self.complain("exactly one end of a job", f"{event}: {self._gone.get(number)}")
+            self._end(number, "purged")
+
+    def _end(self, number: int, why: str) -> None:
+        self._live.pop(number, None)
+        self._gone[number] = why
+        self.count(why)
+
+    def _compare(self, index: int, machine: Machine) -> None:
+        """Check that all jobs that have not ended exist, with the right holder."""
+        totals = machine.jobs.views.totals()
+        if totals.jobs != len(self._live):
+            self.complain(
+                "jobs", f"after {index}: found {totals.jobs} jobs; expected {len(self._live)}"
+            )
+        held = sum(job.held is not None for job in self._live.values())
+        if totals.reserved != held:
+            self.complain(
+                "jobs", f"after {index}: found {totals.reserved} reserved jobs; expected {held}"
+            )
+        for session, kept in self._kept.items():
+            for name in kept:
+                if name not in machine.jobs.store.tubes:
+                    self.complain(
+                        "a kept tube stays",
+                        f"after {index}: tube {name} is missing, although {session} keeps it",
+                    )
+
+    def check(self, machine: Machine) -> None:
+        """Compare each job."""
+        views = machine.jobs.views
+        for number, job in self._live.items():
+            found = views.job(number, machine.now_ms)
+            if found is None:
+                self.complain("no job lost", f"job {number} of {job} is missing")
+            elif found.tube != job.tube or found.token != (
+                None if job.held is None else job.held.token
+            ):
+                self.complain("jobs", f"job {number}: found {found}; expected {job}")
+            elif found.state == "delayed" and (
+                found.time_left_ms <= 0
+                or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
+            ):
+                self.complain("no job late", f"job {number}: found {found}; expected {job}")
+        for tube in listed(views, machine.now_ms):
+            if tube.waiting and tube.ready and not tube.resumes_in_ms:
+                self.complain("no stuck waiter", f"{tube}")
+
+
+def _times(entry: Entry, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
+    """Return when a delayed job is due in cluster time, and in wall time if that counts."""
+    wall_ms = entry.machine.core.wall_ms
+    if command.at_ms is not None:
+        delay_ms, date_ms = max(0, command.at_ms - wall_ms), command.at_ms
+    else:
+        delay_ms, date_ms = command.delay_ms, wall_ms + command.delay_ms
+        if not command.counts_downtime:
+            return entry.now_ms + delay_ms, None
+    return entry.now_ms + delay_ms, date_ms + JOB_DATE_MARGIN_MS
+
+
+def _when(client: Client) -> dict[str, Any]:
+    """Return a random delay, with or without downtime, or a point in time."""
+    rng, wall_ms = client.rng, client.host().wall_ms()
+    if rng.random() < 0.1:
+        return {"at_ms": wall_ms + rng.choice((-1_000, 100, 1_000, 5_000))}
+    return {
+        "delay_ms": rng.choice((0, 0, 50, 400, 2_000)),
+        "counts_downtime": rng.random() < 0.3,
+    }
+
+
+def turn(client: Client, session: Session) -> Part:
+    """Run an operation with a session."""
+    yield from _do(client, session, [])
+
+
+def live(client: Client) -> Story:
+    """Run several operations, with or without a session."""
+    rng = client.rng
+    session = None
+    if rng.random() < 0.4:
+        session = yield from client.open(rng.choice((600, 3_000, 8_000)))
+    put: list[int] = []
+    for _ in range(rng.randrange(3, 12)):
+        if client.is_stopped or (session is not None and session.is_over):
+            break
+        yield from _do(client, session, put)
+        yield client.think()
+    if session is not None:
+        yield from session.end()
+
+
+def _do(client: Client, session: Session | None, put: list[int]) -> Part:
+    rng = client.rng
+    lot = rng.random()
+    if lot < 0.40:
+        yield from _put(client, put)
+    elif lot < 0.85:
+        yield from _work(client, session)
+    elif lot < 0.93 and put:
+        job = rng.choice(put)
+        yield from client.call(rng.choice((CancelJob, CancelJob, KickJob))(job))
+    elif lot < 0.96:
+        yield from client.call(CancelKey(rng.choice(TUBES), f"k{rng.randrange(4)}"))
+    elif lot < 0.975:
+        yield from client.call(KickTube(rng.choice(TUBES), rng.choice((1, 3, 100))))
+    elif lot < 0.98:
+        state = rng.choice((None, "ready", "reserved", "buried"))
+        yield from client.call(PurgeTube(rng.choice((*TUBES, DEAD)), state))
+    elif lot < 0.99 or session is None:
+        yield from client.call(PauseTube(rng.choice(TUBES), rng.choice((0, 100, 400))))
+    else:
+        tubes = (TUBES[:1], TUBES[1:], (DEAD, "empty"), ())
+        yield from client.call(KeepTubes(session.id, rng.choice(tubes), rng.choice(tubes)))
+
+
+def _put(client: Client, put: list[int]) -> Part:
+    rng = client.rng
+    command = PutJob(
+        rng.choice(TUBES),
+        b"of %s" % client.name.encode(),
+        True,
+        priority=rng.choice((0, 0, 0, 9, -9)),
+        ttr_ms=rng.choice((1_000, 1_000, 3_000)),
+        key=f"k{rng.randrange(4)}" if rng.random() < 0.2 else None,
+        dead_letter=DeadLetter(DEAD, 2) if rng.random() < 0.2 else None,
+        by_due=rng.random() < 0.2,
+        **_when(client),
+    )
+    outcome = yield from client.call(command)
+    if isinstance(outcome, JobPut):
+        put.append(outcome.job)
+        del put[:-5]
+
+
+def _work(client: Client, session: Session | None) -> Part:
+    """Reserve jobs, work on them, perhaps for too long, and finish or forget them."""
+    rng = client.rng
+    tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD)))
+    wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_000)
+    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    session_id = None if session is None or rng.random() < 0.2 else session.id
+    hold_ms = 300 if rng.random() < 0.1 else None
+    command = ReserveJobs(tubes, session_id, rng.choice((1, 1, 1, 3)), wait_ms, hold_ms)
+    outcome = yield from client.call(command, patience_us=patience_us)
+    if session is not None:
+        session.note(outcome)
+    if not isinstance(outcome, Reserved):
+        return
+    for one in outcome.jobs:
+        yield Pause(1 + int(rng.expovariate(1 / (80 * MS))))
+        if rng.random() < 0.1:
+            yield Pause(1_200 * MS)
+        yield from _finish(client, one)
+
+
+def _finish(client: Client, one: Reservation) -> Part:
+    rng = client.rng
+    job, token, lot = one.job, one.token, rng.random()
+    if rng.random() < 0.05:
+        # An operator cancels the job. Its worker does not know, and continues.
+        yield from client.call(rng.choice((DeleteJob, ReleaseJob, BuryJob))(job, token))
+    if lot < 0.1:
+        return  # Forget the job: its reservation expires.
+    if lot < 0.2:
+        yield from client.call(TouchJob(job, token))
+        yield Pause(rng.randrange(200 * MS))
+    if lot < 0.25:
+        error = rng.choice(
+            (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
+        )
+        yield from client.call(
+            ReleaseJob(job, token, rng.choice((None, 4)), error=error, **_when(client))
+        )
+    elif lot < 0.32:
+        yield from client.call(BuryJob(job, token))
+        if rng.random() < 0.7:
+            yield from client.call(rng.choice((KickJob, ReserveJob, CancelJob))(job))
+    else:
+        yield from client.call(DeleteJob(job, token))
+
+
+WORKLOAD = Workload("jobs", checker=JobChecker, turn=turn, live=live)

@@ -1,0 +1,495 @@
+"""Tasks: workers that share pools and die during their work, and schedules.
+
+The checker tracks tasks by the outcomes, and compares them with the state machine. It gets slots from
+events, and calculates them independently.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from coterie.api.failures import Failure
+from coterie.api.limits import CLOCK_STEP_MS
+from coterie.api.schema.base import Command
+from coterie.api.sessions import SessionClosed
+from coterie.api.tasks import (
+    ALLOW,
+    BUFFER,
+    SKIP,
+    FinishTasks,
+    LeavePool,
+    NewTask,
+    PauseTask,
+    PoolLeft,
+    PoolNotFound,
+    PoolRemoved,
+    PutTasks,
+    ReleaseTasks,
+    RemovePool,
+    RemoveTask,
+    RunTask,
+    Schedule,
+    TaskRan,
+    TaskRemoved,
+    TasksFinished,
+    TasksPut,
+    TasksReleased,
+    Work,
+    Worked,
+)
+from coterie.machine.kernel.events import Event
+from coterie.machine.machine import Machine
+from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.network import MS
+from jepsen.simulation.workloads.base import Checker, Complain, Entry, NewOutcome, Workload
+
+MAIL, CRON = "tasks/mail", "tasks/cron"
+IDS = tuple(f"m{number}" for number in range(10))
+SECOND_MS = 1_000
+
+SCHEDULES = {
+    "tick": Schedule(SECOND_MS, 0, "", "", SKIP, 5_000, 0),
+    "tock": Schedule(2 * SECOND_MS, 0, "", "", ALLOW, 3_000, 500),
+    "tack": Schedule(SECOND_MS, 0, "", "", BUFFER, 5_000, 0),
+}
+
+
+@dataclass(slots=True)
+class PoolPage:
+    """A pool in the checker.
+
+    Attributes:
+        tasks: ids of one-time and of scheduled tasks, with their data.
+        renewed: tasks whose data changed while they were held. They run again.
+        held: session and id by token.
+        workers: sessions that have requested tasks, with the only tasks that they accept.
+        is_choosy: some workers did not accept all tasks.
+        cap: of the pool; 0: none.
+        delayed: number of tasks that waited for their next attempt after the last entry.
+    """
+
+    tasks: dict[str, bytes | None] = field(default_factory=dict)
+    renewed: set[str] = field(default_factory=set)
+    held: dict[int, tuple[str, str]] = field(default_factory=dict)
+    workers: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
+    is_choosy: bool = False
+    cap: int = 0
+    delayed: int = 0
+
+
+class TaskChecker(Checker):
+    """Check for one holder per task, fair shares, no lost tasks, and each slot exactly once."""
+
+    def __init__(self, complain: Complain) -> None:
+        super().__init__(complain)
+        self._pools: dict[str, PoolPage] = {}
+        self._slots: dict[tuple[str, str], int] = {}
+        self._passed: dict[tuple[str, str], int] = {}
+        self._ran: dict[tuple[str, str], int] = {}
+        self._buffered: dict[tuple[str, str], int] = {}
+        # Sessions that may still run a removed task: pool and id → token → session.
+        self._stopping: dict[tuple[str, str], dict[int, str]] = {}
+        self._wall_ms = self._wall_before_ms = 0
+
+    def applied(self, entry: Entry) -> None:
+        """Process expired sessions, then slots, then the outcomes in order."""
+        self._follow_clock(entry.machine.core.wall_ms)
+        for session in entry.expired:
+            self._forget(session)
+        most = {name: len(page.workers) for name, page in self._pools.items()}
+        for parked in entry.queued:
+            if isinstance(parked.command, Work):
+                self._join(parked.command, entry.gone)
+        for event in self._by_schedule(entry):
+            self._slot(entry, event)
+        for fresh in entry.fresh:
+            self._answer(entry, fresh, most)
+        for session in entry.gone:
+            self._forget(session)
+        self._compare(entry.index, entry.machine)
+
+    def finish(self, machine: Machine) -> None:
+        """Check that no worker waits for a free task, and that every schedule continues."""
+        wall_ms = machine.core.wall_ms
+        for name, page in self._pools.items():
+            info = machine.tasks.view(name, machine.now_ms)
+            assert info is not None
+            tasks = list(machine.tasks.tasks_of(name, machine.now_ms))
+            free = {task.id for task in tasks if any(run.state == "free" for run in task.runs)}
+            for worker in info.sessions:
+                only = page.workers[worker.session]
+                if worker.waiting and free and (only is None or free.intersection(only)):
+                    self.complain("no stuck waiter", f"{name} has waiters although {free} are free")
+            for task in tasks:
+                if task.schedule and not task.schedule.paused and task.next_slot_ms is None:
+                    self.complain("schedules go on", f"{task} has no next slot at {wall_ms}")
+
+    # The holders.
+
+    def _join(self, work: Work, gone: frozenset[str]) -> None:
+        if work.session not in gone:
+            page = self._pools.setdefault(work.pool, PoolPage())
+            page.workers[work.session] = work.only
+            page.is_choosy |= work.only is not None
+
+    def _stop(self, pool: str, id: str) -> None:
+        """Remove a task. Its holder may still run it."""
+        page = self._pools[pool]
+        for token in [token for token, (_, held) in page.held.items() if held == id]:
+            session, _ = page.held.pop(token)
+            self._stopping.setdefault((pool, id), {})[token] = session
+
+    def _stopped(self, pool: str, session: str, token: int | None = None) -> bool:
+        """Note that a session has stopped a task; None: all tasks of the pool."""
+        found = False
+        for (name, _), holders in self._stopping.items():
+            for held, holder in list(holders.items()):
+                if (name, holder) == (pool, session) and token in {None, held}:
+                    del holders[held]
+                    found = True
+        return found
+
+    def _forget(self, session: str) -> None:
+        """Remove an ended session from all pools."""
+        for page in self._pools.values():
+            page.workers.pop(session, None)
+            for token in [t for t, (holder, _) in page.held.items() if holder == session]:
+                del page.held[token]
+        for holders in self._stopping.values():
+            for token in [token for token, holder in holders.items() if holder == session]:
+                del holders[token]
+
+    def _answer(self, entry: Entry, fresh: NewOutcome, most: dict[str, int]) -> None:
+        outcome, command = fresh.outcome, fresh.command
+        if isinstance(outcome, SessionClosed):
+            self._forget(outcome.session)
+        elif isinstance(outcome, Worked):
+            self._worked(entry, outcome, command, most)
+        elif isinstance(outcome, TasksPut) and isinstance(command, PutTasks):
+            self._put(entry, outcome, command)
+        elif isinstance(outcome, TaskRemoved):
+            self._drop(outcome.pool, {outcome.task})
+        elif isinstance(outcome, PoolRemoved):
+            page = self._pools.get(outcome.pool, PoolPage())
+            if outcome.tasks != len(page.tasks):
+                self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
+            self._drop(outcome.pool, set(page.tasks))
+            self._pools.pop(outcome.pool, None)
+        elif isinstance(outcome, PoolNotFound) and isinstance(command, (LeavePool, Work)):
+            if isinstance(command, LeavePool) or not command.confirm:
+                self._stopped(outcome.pool, command.session)
+        elif isinstance(outcome, PoolLeft) and isinstance(command, LeavePool):
+            page = self._pools[outcome.pool]
+            page.workers.pop(command.session, None)
+            self._stopped(outcome.pool, command.session)
+            mine = [t for t, (holder, _) in page.held.items() if holder == command.session]
+            if outcome.freed != len(mine):
+                self.complain("tasks", f"{outcome} at {entry.index}; expected {mine}")
+            for token in mine:
+                del page.held[token]
+        elif isinstance(outcome, TasksFinished) and isinstance(command, FinishTasks):
+            self._handed_in(entry, command, outcome.finished)
+            self._finished(outcome)
+        elif isinstance(outcome, TasksReleased) and isinstance(command, ReleaseTasks):
+            self._handed_in(entry, command, outcome.released)
+            self.count("released", len(outcome.released))
+
+    def _finished(self, outcome: TasksFinished) -> None:
+        """Remove a finished one-time task, unless it has new data."""
+        for id in outcome.finished:
+            page = self._pools[outcome.pool]
+            if id in page.renewed:
+                page.renewed.remove(id)
+            elif id not in SCHEDULES:
+                del page.tasks[id]
+        self.count("finished", len(outcome.finished))
+
+    def _worked(
+        self, entry: Entry, worked: Worked, command: Command | None, most: dict[str, int]
+    ) -> None:
+        assert isinstance(command, Work)
+        if worked.pool not in self._pools and worked.given_back:
+            # The pool was deleted. The outcome only has the tasks to stop.
+            return
+        page = self._pools.setdefault(worked.pool, PoolPage())
+        many = max(most.get(worked.pool, 0), len(page.workers)) + len(entry.queued) + 1
+        page.workers[worked.session] = command.only
+        page.is_choosy |= command.only is not None
+        for id, token in worked.given_back:
+            holders = self._stopping.get((worked.pool, id), {})
+            holder = page.held.get(token, (holders.get(token), id))
+            if holder != (worked.session, id):
+                self.complain(
+                    "tasks", f"{worked} at {entry.index} releases a task that it did not hold"
+                )
+            if not command.confirm:
+                holders.pop(token, None)
+                page.held.pop(token, None)
+            self.count("given back")
+        is_new = False
+        for task in worked.tasks:
+            held = page.held.get(task.token)
+            if held is not None:
+                if held != (worked.session, task.id):
+                    self.complain(
+                        "one holder of a task",
+                        f"{worked} at {entry.index}: the token belongs to {held}",
+                    )
+                continue
+            is_new = True
+            entry.gave(task.token, (worked.session, task))
+            others = [h for h in page.held.values() if h[1] == task.id]
+            if others and task.id != "tock":
+                self.complain(
+                    "one holder of a task", f"{worked} at {entry.index}: also held by {others}"
+                )
+            if stopping := self._stopping.get((worked.pool, task.id)):
+                self.complain(
+                    "one holder of a task",
+                    f"{worked} at {entry.index}: {stopping} has not stopped yet",
+                )
+            page.renewed.discard(task.id)
+            if task.id not in page.tasks:
+                self.complain("tasks", f"{worked} at {entry.index}: no task {task.id}")
+            page.held[task.token] = (worked.session, task.id)
+            self.count("granted")
+        self._fair(entry, worked, page, many, is_new)
+
+    def _fair(self, entry: Entry, worked: Worked, page: PoolPage, many: int, is_new: bool) -> None:
+        """Check that the share is the number of tasks divided by that of workers, now or before."""
+        if is_new and not page.is_choosy and len(worked.tasks) > worked.share:
+            self.complain("fair shares", f"{worked} at {entry.index}: more than its share")
+        if worked.pool == MAIL and not any(f.command is not None for f in entry.fresh[1:]):
+            # No other command of the entry could have changed the numbers.
+            info = entry.machine.tasks.view(MAIL, entry.now_ms)
+            assert info is not None
+            active = info.free_count + len(page.held)
+            shares = {
+                min(page.cap or active, -(-some // n))
+                for n in range(1, many + 1)
+                for some in range(active - page.delayed, active + 1)
+            }
+            if worked.share not in shares:
+                self.complain(
+                    "fair shares", f"{worked} at {entry.index}: expected a share in {shares}"
+                )
+
+    def _put(self, entry: Entry, outcome: TasksPut, command: PutTasks) -> None:
+        page = self._pools.setdefault(outcome.pool, PoolPage())
+        page.cap = page.cap if command.cap is None else command.cap
+        named = {task.id for task in command.tasks}
+        gone = page.tasks.keys() - named if command.replace else set()
+        if (outcome.added, outcome.removed) != (len(named - page.tasks.keys()), len(gone)):
+            self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
+        self._drop(outcome.pool, gone)
+        held = {id for _, id in page.held.values()}
+        for task in command.tasks:
+            if task.id in held and page.tasks[task.id] != task.data:
+                page.renewed.add(task.id)
+            page.tasks[task.id] = task.data
+        if outcome.total != len(page.tasks):
+            self.complain("tasks", f"{outcome} at {entry.index}; expected {page.tasks}")
+        self.count("put", outcome.added)
+
+    def _drop(self, pool: str, ids: set[str]) -> None:
+        page = self._pools.get(pool, PoolPage())
+        for id in ids:
+            del page.tasks[id]
+            page.renewed.discard(id)
+            self._stop(pool, id)
+            self._unslot(pool, id)
+
+    def _handed_in(
+        self, entry: Entry, command: FinishTasks | ReleaseTasks, done: tuple[str, ...]
+    ) -> None:
+        """Check that the session holds the reported tasks with these tokens, each once."""
+        page = self._pools.get(command.pool, PoolPage())
+        tokens: dict[str, list[int | None]] = {}
+        stopped = set()
+        for id, token in command.tasks:
+            if command.session is not None and self._stopped(command.pool, command.session, token):
+                stopped.add(id)
+            tokens.setdefault(id, []).append(token)
+        for id in done:
+            mine = [t for t in tokens.get(id, []) if page.held.get(t or 0) == (command.session, id)]
+            if not mine and id in stopped:
+                continue
+            if not mine:
+                self.complain("one holder of a task", f"{id} of {command} done at {entry.index}")
+                continue
+            del page.held[mine[0] or 0]
+
+    def _compare(self, index: int, machine: Machine) -> None:
+        """Compare the state machine with the checker."""
+        for name, page in self._pools.items():
+            pictures = list(machine.tasks.tasks_of(name, machine.now_ms))
+            ids = {task.id for task in pictures}
+            page.delayed = sum(run.state == "delayed" for task in pictures for run in task.runs)
+            if ids != page.tasks.keys():
+                self.complain("tasks", f"{name} after {index}: found {ids}; expected {page.tasks}")
+            held: dict[int, tuple[str, str]] = {
+                run.token: (run.holder, task.id)
+                for task in pictures
+                for run in task.runs
+                if run.token is not None and run.holder is not None
+            }
+            if held != page.held:
+                self.complain("tasks", f"{name} after {index}: found {held}; expected {page.held}")
+            for task in pictures:
+                if task.next_slot_ms is not None and task.schedule is not None:
+                    every_ms = task.schedule.every_ms or 0
+                    latest_ms = machine.core.wall_ms + 2 * CLOCK_STEP_MS + every_ms
+                    if task.next_slot_ms > latest_ms:
+                        self.complain("schedules go on", f"{task} after {index}")
+
+    # The time when it is due.
+
+    def _follow_clock(self, wall_ms: int) -> None:
+        """After the clock was set back, slots may be missing until it has caught up."""
+        if wall_ms < self._wall_ms - CLOCK_STEP_MS:
+            self._wall_before_ms = max(self._wall_before_ms, self._wall_ms)
+            self._wall_ms = wall_ms
+            self._slots.clear()
+        elif 0 < self._wall_before_ms <= wall_ms:
+            self._wall_before_ms = 0
+            self._slots.clear()
+        self._wall_ms = max(self._wall_ms, wall_ms)
+
+    def _by_schedule(self, entry: Entry) -> list[Event]:
+        """Return the events of tasks without manual runs, which follow the others."""
+        events = [event for event in entry.events if event.kind == "task"]
+        for fresh in entry.fresh:
+            if isinstance(fresh.outcome, TaskRan):
+                wall_ms = entry.machine.core.wall_ms
+                made = ("task", fresh.outcome.task), ("slot_ms", wall_ms)
+                for at in reversed(range(len(events))):
+                    if events[at].more == made and events[at].what != "granted":
+                        if events.pop(at).what == "buffered":
+                            self._buffered[fresh.outcome.pool, fresh.outcome.task] = wall_ms
+                        break
+        return events
+
+    def _slot(self, entry: Entry, event: Event) -> None:
+        """Check that slots are multiples of the interval, increase, and that none is missing."""
+        more: dict[str, Any] = dict(event.more)
+        id, slot_ms = more.get("task"), more.get("slot_ms")
+        if id not in SCHEDULES or event.what not in {
+            "fired",
+            "missed",
+            "skipped",
+            "buffered",
+            "resumed",
+            "paused",
+        }:
+            return
+        key = (event.name, id)
+        if event.what in {"resumed", "paused"}:
+            self._slots.pop(key, None)
+            self._passed.pop(key, None)
+            return
+        self.count(f"slots {event.what}", more.get("slots", 1))
+        if slot_ms is None:
+            self._passed[key] = self._passed.get(key, 0) + more["slots"]
+            return
+        if event.what == "fired" and self._buffered.get(key) == slot_ms:
+            del self._buffered[key]
+            return  # It has waited for the previous run.
+        if event.what == "buffered":
+            self._buffered[key] = slot_ms
+        schedule = SCHEDULES[id]
+        if slot_ms % schedule.every_ms or slot_ms > entry.machine.core.wall_ms:
+            self.complain("slots", f"{event} at {entry.index}, wall {entry.machine.core.wall_ms}")
+        if event.what != "missed" and (
+            entry.machine.core.wall_ms - slot_ms > schedule.catchup_ms + schedule.jitter_ms
+        ):
+            self.complain("slots", f"{event} at {entry.index}, too late to be run")
+        last_ms, passed = self._slots.get(key), self._passed.pop(key, 0)
+        next_ms = slot_ms if last_ms is None else last_ms + (1 + passed) * schedule.every_ms
+        # After the clock was set back, a schedule continues after the last slot that has run.
+        may_skip = last_ms is not None and last_ms < self._ran.get(key, 0) < slot_ms
+        if slot_ms < next_ms or (slot_ms > next_ms and not may_skip):
+            self.complain("slots", f"{event} at {entry.index} after {last_ms} and {passed} missed")
+        if event.what != "missed":
+            self._ran[key] = slot_ms
+        self._slots[key] = slot_ms
+
+    def _unslot(self, pool: str, id: str) -> None:
+        for known in (self._slots, self._passed, self._ran, self._buffered):
+            known.pop((pool, id), None)
+
+
+def turn(client: Client, session: Session) -> Part:
+    """Put tasks, or work in a pool for a while."""
+    rng = client.rng
+    dice = rng.random()
+    if dice < 0.25:
+        yield from _put(client)
+    elif dice < 0.28:
+        yield from client.call(RemoveTask(MAIL, rng.choice(IDS)))
+    elif dice < 0.29:
+        yield from client.call(RemovePool(rng.choice((MAIL, CRON))))
+    elif dice < 0.31:
+        id = rng.choice([*SCHEDULES, *IDS])
+        yield from client.call(RunTask(CRON if id in SCHEDULES else MAIL, id))
+    elif dice < 0.35:
+        id = rng.choice(list(SCHEDULES))
+        yield from client.call(PauseTask(CRON, id, rng.random() < 0.4))
+    else:
+        yield from _work(client, session, MAIL if rng.random() < 0.6 else CRON)
+
+
+def _put(client: Client) -> Part:
+    rng = client.rng
+    if rng.random() < 0.5:
+        most = rng.choice((0, 2))
+        tasks = tuple(
+            NewTask(id, schedule=schedule, max_failures=most) for id, schedule in SCHEDULES.items()
+        )
+        yield from client.call(PutTasks(CRON, tasks))
+        return
+    tasks = tuple(
+        NewTask(id, rng.choice((None, b"x"))) for id in rng.sample(IDS, rng.randrange(1, 7))
+    )
+    cap, give_back = rng.choice((None, 0, 3)), rng.choice((None, True, True, False))
+    yield from client.call(PutTasks(MAIL, tasks, rng.random() < 0.1, cap, give_back))
+
+
+def _work(client: Client, session: Session, pool: str) -> Part:
+    """Request tasks, take some time, and finish, release or forget them."""
+    rng = client.rng
+    wait_ms = 0 if rng.random() < 0.4 else rng.randrange(50, 2_500)
+    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
+    limit = rng.choice((None, None, 1, 3))
+    only = rng.choice((None, None, ("tick",), ("tock", "tack"))) if pool == CRON else None
+    command = Work(session.id, pool, limit, wait_ms, only, rng.random() < 0.5)
+    worked = yield from client.call(command, patience_us=patience_us)
+    session.note(worked)
+    if isinstance(worked, Worked) and worked.given_back and command.confirm:
+        # The worker stops, and reports it.
+        yield Pause(1 + int(rng.expovariate(1 / (20 * MS))))
+        stopped = yield from client.call(ReleaseTasks(session.id, pool, worked.given_back))
+        session.note(stopped)
+    if not isinstance(worked, Worked) or not worked.tasks:
+        return
+    yield Pause(1 + int(rng.expovariate(1 / (60 * MS))))
+    if rng.random() < 0.1:
+        return  # Forget the task: it is released at the end of the session, or with its next request.
+    if rng.random() < 0.05:
+        session.note((yield from client.call(LeavePool(session.id, pool))))
+        return
+    some = rng.sample(worked.tasks, rng.randrange(1, len(worked.tasks) + 1))
+    tokened = tuple(
+        (task.id, task.token if rng.random() < 0.95 else task.token - 1) for task in some
+    )
+    if rng.random() < 0.2:
+        why = rng.choice((None, Failure("ValueError", "no such file")))
+        delay_ms, final = rng.choice((0, 200, 1_000)), why is not None and rng.random() < 0.1
+        release = ReleaseTasks(session.id, pool, tokened, delay_ms, why, final)
+        outcome = yield from client.call(release)
+    else:
+        outcome = yield from client.call(FinishTasks(session.id, pool, tokened))
+    session.note(outcome)
+
+
+WORKLOAD = Workload("tasks", checker=TaskChecker, turn=turn)

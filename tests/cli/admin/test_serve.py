@@ -1,0 +1,111 @@
+"""`coterie serve`: settings and errors."""
+
+from __future__ import annotations
+
+import json
+import socket
+from pathlib import Path
+
+import pytest
+import trustme
+from click.testing import CliRunner
+
+from coterie.cli import main
+from coterie.config.settings import SETTINGS
+from tests.cli.running import finish
+
+LEAST = ["serve", "--node", "n1", "--data", "here"]
+
+
+def test_all_settings_except_secrets_have_an_option() -> None:
+    """All users can read the arguments of a process."""
+    shown = CliRunner().invoke(main, ["serve", "--help"]).output
+    for entry in SETTINGS:
+        assert (f"--{entry.key.replace('_', '-')} " in shown) != entry.is_secret
+
+
+def test_print_config_shows_values_and_sources() -> None:
+    """As a table, with warnings on standard error."""
+    shown = CliRunner().invoke(
+        main,
+        [*LEAST, "--print-config", "--peers", "n2=127.0.0.1:1", "--peers", "n3=127.0.0.1:2"],
+        env={"COTERIE_CLUSTER": "mine", "COTERIE_SECRET": "not to be seen by anyone"},
+    )
+    rows = {line.split()[0]: line for line in shown.stdout.splitlines()}
+    assert shown.exit_code == 0
+    assert rows["cluster"].split() == ["cluster", "mine", "environment", "COTERIE_CLUSTER"]
+    assert "n2=127.0.0.1:1,n3=127.0.0.1:2" in rows["peers"]
+    assert "flag --peers" in rows["peers"]
+    assert "not to be seen" not in shown.output
+
+
+def test_print_config_as_json(tmp_path: Path) -> None:
+    """For programs."""
+    file = tmp_path / "n1.toml"
+    file.write_text('node = "n1"\ndata = "d"\nheartbeat_ms = "50ms"\n', encoding="utf-8")
+    shown = CliRunner().invoke(
+        main, ["serve", "--config", str(file), "--print-config", "-o", "json"]
+    )
+    assert json.loads(shown.stdout)["heartbeat_ms"] == {"value": 50, "origin": f"file {file}"}
+
+
+def test_invalid_settings_end_with_2() -> None:
+    """All of them are reported."""
+    shown = CliRunner().invoke(main, ["serve", "--http", "nowhere"])
+    assert shown.exit_code == 2
+    assert "coterie serve: 3 settings are wrong:" in shown.stderr
+    assert 'http: "nowhere" (flag --http) has no port' in shown.stderr
+
+
+async def test_an_unusable_data_folder_ends_with_65(tmp_path: Path) -> None:
+    """With one line that names the setting and the problem; no traceback."""
+    file = tmp_path / "file"
+    file.touch()
+    code, _, err = await finish("serve", "--node", "n1", "--data", str(file))
+    assert code == 65
+    said = [json.loads(line) for line in err.splitlines()][-1]
+    assert said["reason"].startswith(
+        f'data: "{file}" cannot be used: file exists; use a writable folder'
+    )
+
+
+@pytest.mark.parametrize("setting", ["http", "listen", "front_sync"])
+async def test_an_address_in_use_ends_with_71(tmp_path: Path, setting: str) -> None:
+    """With the name of the setting, and a hint."""
+    addresses = {"http": "127.0.0.1:0", "listen": "127.0.0.1:0"}
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        addresses[setting] = f"127.0.0.1:{taken.getsockname()[1]}"
+        flags = [f"--{key.replace('_', '-')}={address}" for key, address in addresses.items()]
+        code, _, err = await finish("serve", "--node", "n1", "--data", str(tmp_path), *flags)
+    assert code == 71
+    said = [json.loads(line) for line in err.splitlines()][-1]
+    assert said["reason"] == (
+        f"{setting}: cannot listen on {addresses[setting]}: address already in use; "
+        "stop the other process, or choose another port"
+    )
+
+
+async def test_a_foreign_address_ends_with_71(tmp_path: Path) -> None:
+    """No interface of this machine has it."""
+    flags = ("--http", "192.0.2.1:7101", "--insecure", "on", "--listen", "127.0.0.1:0")
+    code, _, err = await finish("serve", "--node", "n1", "--data", str(tmp_path), *flags)
+    assert code == 71
+    assert "http: cannot listen on 192.0.2.1:7101" in err
+    assert "it is not an address of this machine" in err
+
+
+async def test_invalid_certificates_end_with_2(tmp_path: Path) -> None:
+    """With the name of the setting."""
+    junk, good = tmp_path / "junk.pem", tmp_path / "good.pem"
+    junk.write_text("junk\n", encoding="ascii")
+    trustme.CA().cert_pem.write_to_path(str(good))
+    for authority, named in ((junk, "tls_ca: "), (good, "tls_cert and tls_key: ")):
+        flags = ("--tls-cert", str(junk), "--tls-key", str(junk), "--tls-ca", str(authority))
+        code, _, err = await finish(
+            "serve", "--node", "n1", "--data", str(tmp_path / "data"), *flags
+        )
+        assert code == 2
+        reason = json.loads(err.splitlines()[-1])["reason"]
+        assert reason.startswith(named)
+        assert "cannot be used" in reason
+        assert reason.endswith("(PEM)")

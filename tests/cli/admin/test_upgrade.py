@@ -1,0 +1,41 @@
+"""`coterie upgrade`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+
+from tests.cli.admin.test_status import node, view
+from tests.cli.running import finish
+from tests.client.small_server import SmallServer, problem
+
+
+async def test_the_state_of_an_upgrade() -> None:
+    """With the version of each node, and the next step."""
+    nodes = [node("n1", version="0.3.0", newest_level=2), node("n2", newest_level=None)]
+    async with SmallServer() as server:
+        server.cluster = view(level=1, nodes=nodes)
+        given = ("upgrade", "status", "--endpoints", server.endpoint)
+        code, out, _ = await finish(*given)
+        lines = out.splitlines()
+        assert (code, lines[0]) == (0, "cluster c: level 1")
+        assert [line.split() for line in lines[2:4]] == [["n1", "0.3.0", "2"], ["n2", "1", "-"]]
+        assert lines[4].endswith("run: coterie upgrade finish")
+        assert await finish(*given, "-o", "name") == (0, "1\n", "")
+
+
+async def test_an_upgrade_is_finished() -> None:
+    """Or refused, with the node that prevents it."""
+    replies = [web.json_response({"level": 2}), problem(409, "nodes_not_upgraded")]
+
+    async def gate(path: str) -> Any:
+        assert path == "/v1/cluster/upgrade/finish"
+        return replies.pop(0)
+
+    async with SmallServer() as server:
+        server.gate = gate
+        given = ("upgrade", "finish", "--endpoints", server.endpoint, "--timeout", "1s")
+        assert await finish(*given) == (0, "the cluster has level 2\n", "")
+        code, _, err = await finish(*given)
+        assert (code, "nodes_not_upgraded" in err) == (1, True)

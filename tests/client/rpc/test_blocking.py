@@ -1,0 +1,178 @@
+"""`BlockingClient` has the same results as the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trustme
+from aiohttp import web
+
+from coterie.client.aio import Client
+from coterie.client.rpc import retry
+from coterie.client.rpc.blocking import BlockingClient
+from coterie.client.rpc.retry import Policy, Request, Response
+from coterie.errors import CoterieError
+from tests.client.small_server import SmallServer
+
+ONCE = Policy(attempt_ms=2_000, connect_ms=500, attempts_max=1)
+WRITE = Request("POST", "/v1/sessions", {"ttl": "9s"}, key="a key")
+READ = Request("GET", "/v1/cluster")
+
+Ending = tuple[object, ...]
+
+
+def ended(outcome: Response | CoterieError) -> Ending:
+    """Return the parts of an outcome that can be compared."""
+    if isinstance(outcome, Response):
+        return outcome.status, outcome.body, outcome.index, outcome.endpoint
+    return type(outcome), outcome.code, outcome.definite, outcome.retryable, outcome.detail
+
+
+async def both(
+    endpoints: str, request: Request, *, timeout_ms: int = 5_000, tls: str | None = None
+) -> tuple[Ending, Ending]:
+    """Return the outcome of a call with both clients."""
+    async with Client(endpoints, policy=ONCE, timeout_ms=timeout_ms, tls=tls) as client:
+        try:
+            first: Response | CoterieError = await client.call(request)
+        except CoterieError as error:
+            first = error
+    urls = retry.parse_endpoints(endpoints, is_secure=tls is not None)
+    context = None if tls is None else ssl.create_default_context(cafile=tls)
+    plain = BlockingClient(urls, policy=ONCE, timeout_ms=timeout_ms, tls=context)
+    try:
+        second: Response | CoterieError = await asyncio.to_thread(plain.call, request)
+    except CoterieError as error:
+        second = error
+    return ended(first), ended(second)
+
+
+@asynccontextmanager
+async def answering(
+    *parts: bytes, tls: ssl.SSLContext | None = None, is_ending: bool = True
+) -> AsyncIterator[str]:
+    """Start a server with these responses, and yield its `host:port`."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        for part in parts:
+            writer.write(part)
+            await writer.drain()
+        if not is_ending:
+            await reader.read()
+        writer.close()
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
+    async with server:
+        host, port = server.sockets[0].getsockname()
+        yield f"{host}:{port}"
+
+
+def answer(status: str, body: bytes, *heads: str) -> bytes:
+    """Return the bytes of an HTTP response."""
+    lines = (f"HTTP/1.1 {status}", f"Content-Length: {len(body)}", "Connection: close", *heads)
+    return "\r\n".join((*lines, "", "")).encode() + body
+
+
+PROBLEM = b'{"code": "lock_held", "detail": "it is held", "definite": true, "holder": "s"}'
+
+
+@pytest.mark.parametrize("request_", [READ, WRITE], ids=["read", "write"])
+@pytest.mark.parametrize(
+    "parts",
+    [
+        (answer("200 OK", b'{"a": 1}', "coterie-index: 7"),),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\n{}  \r\n", b"0\r\n\r\n"),
+        (answer("204 No Content", b""),),
+        (answer("409 Conflict", PROBLEM),),
+        (answer("404 Not Found", b"<html>"),),
+        (answer("302 Found", b"", "Location: /elsewhere"),),
+        (answer("502 Bad Gateway", b"<html>"),),
+        (answer("200 OK", b"[]"),),
+        (),
+    ],
+    ids=["done", "chunked", "empty", "refused", "stranger", "moved", "gateway", "list", "silence"],
+)
+async def test_responses_have_the_same_meaning(parts: tuple[bytes, ...], request_: Request) -> None:
+    """The same errors with the same messages."""
+    async with answering(*parts) as endpoint:
+        first, second = await both(endpoint, request_)
+    assert first == second
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}",),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\n{}",),
+        (b"220 mail.example ESMTP\r\n",),
+    ],
+    ids=["short", "short chunk", "mail"],
+)
+async def test_an_incomplete_response_is_an_indefinite_error(parts: tuple[bytes, ...]) -> None:
+    """The messages of the libraries differ."""
+    async with answering(*parts) as endpoint:
+        first, second = await both(endpoint, WRITE)
+    assert first[:4] == second[:4]
+    assert second[2] is False
+
+
+async def test_a_late_response_causes_a_timeout() -> None:
+    """Before the response, and in the middle of it."""
+    for parts in ((), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}",)):
+        async with answering(*parts, is_ending=False) as endpoint:
+            first, second = await both(endpoint, WRITE, timeout_ms=100)
+        # The texts have the time that was left.
+        assert first[:4] == second[:4]
+        assert first[1] == "timeout"
+
+
+async def test_an_unreachable_server_is_a_definite_error() -> None:
+    """If no server listens, or the name is unknown."""
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        endpoint = f"127.0.0.1:{taken.getsockname()[1]}"
+        for place in (endpoint, "nowhere.invalid:1"):
+            first, second = await both(place, WRITE)
+            assert first == second
+            assert first[1:3] == ("unreachable", True)
+
+
+async def test_tls_certificates_are_verified(tmp_path: Path) -> None:
+    """The authority and the name."""
+    authority = trustme.CA()
+    file = tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(str(file))
+    for name, tls, code in (
+        ("127.0.0.1", str(file), 200),
+        ("example.org", str(file), "unreachable"),
+        ("127.0.0.1", None, "unreachable"),
+    ):
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        authority.issue_cert(name).configure_cert(context)
+        async with answering(answer("200 OK", b"{}"), tls=context) as endpoint:
+            first, second = await both(f"https://{endpoint}", WRITE, tls=tls)
+        assert code in first
+        assert first[:3] == second[:3]
+        assert code == 200 or "CERTIFICATE_VERIFY_FAILED" in str(second[-1])
+
+
+async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
+    """At the next node."""
+    async with SmallServer() as server:
+        failures = iter(range(2))
+
+        async def gate(path: str) -> web.Response | None:
+            return web.Response(status=503) if next(failures, None) is not None else None
+
+        server.gate = gate
+        client = BlockingClient([f"http://{server.endpoint}"])
+        answered = await asyncio.to_thread(client.call, WRITE)
+        assert answered.body["ttl_ms"] == 9_000
+    assert [key for _, _, key in server.seen] == [WRITE.key] * 3

@@ -1,0 +1,250 @@
+"""Stop workers, runners and leaders with signals to real processes, and with `stop`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from coterie.client.aio import Client
+from coterie.testing.served_node import ServedNode, running_node
+
+REPOSITORY = Path(__file__).parents[3]
+KINDS = ("worker", "runner", "election")
+
+PROGRAM = """
+import asyncio, sys, time
+from coterie import Client, SyncClient
+
+endpoint, shell, kind, how, grace = sys.argv[1:]
+
+def work(held):
+    print("begun", flush=True)
+    if how == "ends":
+        sys.stdin.readline()
+    while how == "asks":
+        held.demand()
+        time.sleep(0.01)
+    if how == "hangs":
+        time.sleep(3_600)
+
+async def work_in_task(held):
+    print("begun", flush=True)
+    if how == "blocks":
+        time.sleep(3_600)
+    await (asyncio.to_thread(sys.stdin.readline) if how == "ends" else asyncio.sleep(3_600))
+
+def run(client, work):
+    if kind == "worker":
+        return client.worker("t", handle=work).run(grace=grace)
+    if kind == "runner":
+        runner = client.runner("p", ttl="1h")
+        runner.task(work)
+        return runner.run(grace=grace)
+    return client.election("g", ttl="1h").run(work, grace=grace)
+
+async def main():
+    async with Client(endpoint) as client:
+        await run(client, work_in_task)
+        print("returned", flush=True)
+
+if shell == "asyncio":
+    asyncio.run(main())
+else:
+    with SyncClient(endpoint) as client:
+        run(client, work)
+        print("returned", flush=True)
+"""
+
+
+@pytest.fixture
+async def served() -> AsyncIterator[ServedNode]:
+    """A cluster with a job and a task."""
+    async with running_node() as served, Client(served.endpoint) as client:
+        await client.tube("t").put("x", ttr="1h")
+        await client.pool("p").put(["x"])
+        yield served
+
+
+@contextlib.asynccontextmanager
+async def running(program: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """A program that has started to work."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-W", "error", "-c", program, *words),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+        env={**os.environ, "PYTHONPATH": str(REPOSITORY / "cluster")},
+    )
+    assert process.stdout is not None
+    try:
+        assert await process.stdout.readline() == b"begun\n"
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+async def is_held(served: ServedNode, kind: str) -> bool:
+    """Return whether the job, the task or the leadership is held."""
+    async with Client(served.endpoint) as client:
+        if kind == "worker":
+            return bool((await client.tube("t").show())["reserved"])
+        if kind == "runner":
+            shown = await client.pool("p").show()
+            return bool(shown["task_count"] - shown["free_count"])
+        return await client.election("g").leader() is not None
+
+
+async def is_left(served: ServedNode, kind: str) -> bool:
+    """Return whether the job or the task is not done yet."""
+    async with Client(served.endpoint) as client:
+        if kind == "worker":
+            return bool((await client.tube("t").show())["ready"])
+        return bool((await client.pool("p").show())["task_count"])
+
+
+@pytest.mark.parametrize("shell", ["asyncio", "sync"])
+@pytest.mark.parametrize("kind", ["worker", "runner"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
+async def test_work_in_progress_is_finished_after_a_signal(
+    served: ServedNode, shell: str, kind: str, number: signal.Signals
+) -> None:
+    """Then `run` returns."""
+    async with running(PROGRAM, served.endpoint, shell, kind, "ends", "1h") as process:
+        process.send_signal(number)
+        out, err = await process.communicate(b"go on\n")
+        assert (process.returncode, out, err) == (0, b"returned\n", b"")
+    assert not await is_held(served, kind)
+    assert not await is_left(served, kind)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("how", ["asyncio waits", "sync asks", "sync hangs"])
+async def test_work_is_released_after_the_grace_time(
+    served: ServedNode, kind: str, how: str
+) -> None:
+    """The function is cancelled, gets an error from `demand()`, or is left in its thread."""
+    shell, does = how.split()
+    async with running(PROGRAM, served.endpoint, shell, kind, does, "50ms") as process:
+        process.send_signal(signal.SIGTERM)
+        out, _ = await process.communicate()
+        assert (process.returncode, out) == (0, b"returned\n")
+    assert not await is_held(served, kind)
+    if kind != "election":
+        assert await is_left(served, kind)
+
+
+@pytest.mark.parametrize("shell", ["asyncio", "sync"])
+async def test_a_second_signal_ends_the_grace_time(served: ServedNode, shell: str) -> None:
+    """The work is released immediately."""
+    does = "waits" if shell == "asyncio" else "asks"
+    async with running(PROGRAM, served.endpoint, shell, "worker", does, "1h") as process:
+        process.send_signal(signal.SIGTERM)
+        # Another signal, because two of the same kind may arrive as one.
+        process.send_signal(signal.SIGINT)
+        out, _ = await process.communicate()
+        assert (process.returncode, out) == (0, b"returned\n")
+    assert await is_left(served, "worker")
+
+
+async def test_a_program_with_a_blocked_event_loop_can_be_ended(served: ServedNode) -> None:
+    """The third signal has its default effect."""
+    async with running(PROGRAM, served.endpoint, "asyncio", "worker", "blocks", "1h") as process:
+        while process.returncode is None:
+            process.send_signal(signal.SIGTERM)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), 0.1)
+        assert process.returncode == -signal.SIGTERM
+
+
+SEVERAL = """
+import asyncio, signal, sys
+from coterie import Client
+
+def handlers():
+    return [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
+
+async def main():
+    async with Client(sys.argv[1]) as client:
+        begun = asyncio.Barrier(3)
+
+        async def work(held):
+            await begun.wait()
+            await asyncio.sleep(3_600)
+
+        async def tell():
+            await begun.wait()
+            print("begun", flush=True)
+
+        before = handlers()
+        runner = client.runner("p")
+        runner.task(work)
+        await asyncio.gather(
+            client.worker("t", handle=work).run(grace=0), runner.run(grace=0), tell()
+        )
+        assert handlers() == before
+        print("returned", flush=True)
+
+asyncio.run(main())
+"""
+
+
+async def test_one_signal_stops_all_services(served: ServedNode) -> None:
+    """Afterwards, the default handlers are restored."""
+    async with running(SEVERAL, served.endpoint) as process:
+        process.send_signal(signal.SIGTERM)
+        assert await process.communicate() == (b"returned\n", b"")
+
+
+HOSTED = """
+import signal, sys, time
+from coterie import LockLost, SyncClient
+
+endpoint, kind, signals = sys.argv[1:]
+
+def work(held):
+    print("begun", flush=True)
+    try:
+        while True:
+            held.demand()
+            time.sleep(0.01)
+    except LockLost:
+        print("told", flush=True)
+        raise
+
+if signals == "own handler":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+try:
+    with SyncClient(endpoint) as client:
+        loop = client.worker("t", handle=work)
+        if kind == "runner":
+            loop = client.runner("p", ttl="1h")
+            loop.task(work)
+        if kind == "election":
+            client.election("g", ttl="1h").run(work, signals=signals != "off")
+        else:
+            loop.run(signals=signals != "off")
+except KeyboardInterrupt:
+    sys.exit(7)
+"""
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("signals", ["own handler", "off"])
+async def test_a_program_may_handle_signals_itself(
+    served: ServedNode, kind: str, signals: str
+) -> None:
+    """An exception of its handler is raised by `run`, after the work was released."""
+    async with running(HOSTED, served.endpoint, kind, signals) as process:
+        process.send_signal(signal.SIGINT if signals == "off" else signal.SIGTERM)
+        out, err = await process.communicate()
+        assert (process.returncode, out, err) == (7, b"told\n", b"")
+    assert not await is_held(served, kind)

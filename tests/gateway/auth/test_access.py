@@ -1,0 +1,357 @@
+"""Access control over HTTP: the rights that each request needs."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
+from coterie.gateway.auth.principals import KINDS, Principal, Principals, root_token
+from coterie.gateway.openapi.example_requests import EXAMPLES
+from coterie.gateway.operations.route import Backup, Write
+from coterie.gateway.operations.router import Router
+from coterie.gateway.server import NATIVE_ROUTES
+from coterie.wire import cbor
+from tests.gateway.channels import ChannelClient
+from tests.gateway.conftest import Api, ApiResponse, MakeApi
+
+SECRET = b"the secret of this cluster"
+
+OWN = {"GET /v1/whoami"}
+"""Every client may do this."""
+
+FOUNDING = {"POST /v1/cluster/init", "POST /v1/cluster/upload"}
+"""They succeed only at empty nodes, so their examples are refusals."""
+
+LISTS = {
+    f"{route.method} {route.path}"
+    for route in NATIVE_ROUTES
+    if any(query.name == "prefix" for query in route.query)
+}
+"""They show only what the client may read."""
+
+ALLOWED = {"call": "PUT /v1/semaphores/eve-pool", "limit": 1}
+"""A command that one of the clients may send, alone or in a batch."""
+
+
+class Caller:
+    """Sends requests with a token."""
+
+    def __init__(self, api: Api, token: str) -> None:
+        self.api = api
+        self.headers = {"Authorization": f"Bearer {token}"}
+
+    async def call(self, call: str, body: Any = None, **headers: str) -> ApiResponse:
+        method, path = call.split(" ")
+        return await self.api.call(method, path, body, headers=self.headers | headers)
+
+
+async def guarded(make_api: MakeApi) -> tuple[Api, Caller]:
+    """Return an API with access control, and its root."""
+    api = await make_api(principals=Principals([SECRET], is_on=True))
+    return api, Caller(api, root_token(SECRET))
+
+
+async def client(root: Caller, principal: str, *rights: str) -> Caller:
+    """Return a client with these rights."""
+    assert (await root.call(f"PUT /v1/roles/of-{principal}", {"rights": rights})).status == 200
+    body = {
+        "digest": hashlib.sha256(b"secret").hexdigest(),
+        "principal": principal,
+        "roles": [f"of-{principal}"],
+    }
+    assert (await root.call(f"PUT /v1/tokens/{principal}", body)).status == 200
+    return Caller(root.api, f"ct_{principal}_secret")
+
+
+async def test_requests_need_a_token(make_api: MakeApi) -> None:
+    """Only health checks and the documentation are open."""
+    api, root = await guarded(make_api)
+    for path in ("/livez", "/readyz", "/openapi.json", "/docs"):
+        assert (await api.get(path)).status == 200
+    for path in ("/metrics", "/v1/cluster", "/v1/locks", "/v1/whoami", "/v1/watch"):
+        got = await api.get(path)
+        assert (got.status, got.code) == (401, "access_token_missing")
+    for token in ("", "x", "ct_root_", "ct_root_ü", "ct_nobody_secret"):
+        got = await Caller(api, token).call("GET /v1/locks")
+        assert (got.status, got.code) == (401, "access_token_invalid")
+    assert (await root.call("GET /v1/whoami")).body["rights"] == ["admin *"]
+    assert (await root.call("GET /metrics")).status == 200
+
+
+async def test_a_right_is_for_names_with_a_prefix(make_api: MakeApi) -> None:
+    """The refusal names the right that is missing."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use locks/ann-")
+    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    assert (await ann.call("POST /v1/locks/ann-1/acquire", {"session": session})).status == 200
+    got = await ann.call("POST /v1/locks/bob-1/acquire", {"session": session})
+    assert (got.status, got.code) == (403, "forbidden")
+    assert [got.body[key] for key in ("verb", "kind", "name")] == ["use", "locks", "bob-1"]
+
+
+async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
+    """Each example of the documentation is first sent by a client without any right, and by one with rights
+    for other names, alone and in a batch, over HTTP and on a channel. All are refused, and leave the state
+    unchanged.
+    """
+    api, root = await guarded(make_api)
+    nobody = await client(root, "nobody")
+    eve = await client(root, "eve", *(f"admin {kind}/eve-" for kind in KINDS))
+    # The token of an operation replaces that of the handshake.
+    channel = await ChannelClient.open(api, headers=root.headers)
+    tried = set(OWN)
+    kept: dict[str, Any] = {}
+    router = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
+    for original in EXAMPLES:
+        example = original.filled(kept)
+        call, body = example.call.replace(" ", "%20").replace("%20", " ", 1), example.body
+        if (example.status < 300 or call in FOUNDING) and example.target.startswith("/v1/"):
+            route = example.route(router)
+            assert route is not None
+            requests = [(call, body)]
+            if isinstance(route, Write) and route.path != "/v1/batch":
+                fields = {key: value for key, value in (body or {}).items() if key != "wait"}
+                commands = [ALLOWED, {"call": call, **fields}]
+                requests.append(("POST /v1/batch", {"commands": commands}))
+            before = api.node.machine.full_digest(cbor.encode)
+            name = f"{route.method} {route.path}"
+            for caller in () if name in OWN or route.is_open else (nobody, eve):
+                if caller is eve and (name == "POST /v1/sessions" or example.streams):
+                    # Any right to use an object allows sessions. Streams show only readable objects.
+                    continue
+                for request in requests:
+                    got = await caller.call(*request)
+                    same = await channel.call(
+                        *request, authorization=caller.headers["Authorization"]
+                    )
+                    if isinstance(route, Backup):
+                        assert same.status == 400
+                    else:
+                        assert (same.status, same.body) == (got.status, got.body), request
+                    if caller is eve and name in LISTS:
+                        assert got.status == 403 or [] in got.body.values(), got.body
+                    else:
+                        assert (got.status, got.code) == (403, "forbidden"), (
+                            f"{request}: {got.body}"
+                        )
+            assert api.node.machine.full_digest(cbor.encode) == before, call
+            tried.add(name)
+        if not example.streams:
+            got = await root.call(call, body, **example.headers)
+            assert got.status == example.status, f"{call}: {got.body}"
+            kept |= example.kept(got.body)
+    assert {f"{route.method} {route.path}" for route in NATIVE_ROUTES} == tried
+
+
+async def test_watching_shows_only_what_may_be_read(make_api: MakeApi) -> None:
+    """By stream and by page: the events of own sessions and readable objects."""
+    api, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use */ann-"), await client(root, "bob", "use */bob-")
+    for caller, name in ((ann, "ann-1"), (bob, "bob-1")):
+        session = (await caller.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        assert (
+            await caller.call(f"POST /v1/locks/{name}/acquire", {"session": session})
+        ).status == 200
+    events = (await ann.call("GET /v1/events?after=0")).body["events"]
+    assert [event["what"] for event in events] == ["opened", "granted"]
+    assert events[1]["name"] == "ann-1"
+    url = f"http://{api.host}:{api.port}/v1/watch?after=0"
+    async with api.session.get(url, headers=ann.headers) as response:
+        text = b""
+        while text.count(b"\n\n") < 3:
+            text += await response.content.readline()
+    assert b"ann-1" in text
+    assert b"bob" not in text
+    assert [lock["name"] for lock in (await ann.call("GET /v1/locks")).body["locks"]] == ["ann-1"]
+    assert (await ann.call("GET /v1/locks?prefix=bob")).status == 403
+
+
+async def test_a_session_belongs_to_its_principal(make_api: MakeApi) -> None:
+    """Others cannot act for it, even with the same rights."""
+    _, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
+    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    token = (await ann.call("POST /v1/locks/l/acquire", {"session": session})).body["token"]
+    held = {"session": session, "token": token}
+    for call, body in (
+        ("POST /v1/locks/l/release", held),
+        (f"DELETE /v1/sessions/{session}", None),
+        (f"POST /v1/sessions/{session}/keepalive", None),
+        ("POST /v1/sessions/keepalive", {"sessions": [session]}),
+        (f"GET /v1/sessions/{session}", None),
+        (f"GET /v1/explain?session={session}", None),
+        (f"GET /v1/watch?session={session}", None),
+    ):
+        assert (await bob.call(call, body)).status == 403, call
+    assert (await ann.call("POST /v1/sessions/keepalive", {"sessions": [session]})).status == 200
+    assert (await root.call("POST /v1/locks/l/release", held)).status == 200
+
+
+async def test_idempotency_keys_belong_to_their_principal(make_api: MakeApi) -> None:
+    """Two clients with the same key each get their own response."""
+    _, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
+    key = {"Idempotency-Key": "1"}
+    jobs = [
+        (await caller.call("POST /v1/tubes/t/jobs", {"body": "x"}, **key)).body["job"]
+        for caller in (ann, bob, ann, bob)
+    ]
+    assert jobs == [1, 2, 1, 2]
+
+
+async def test_clients_cannot_choose_the_principal_of_a_key(make_api: MakeApi) -> None:
+    """In the state, it follows a space. A key can have any length that is allowed without tokens."""
+    api, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
+    mark = Principal("bob", ()).mark
+    for number, key in enumerate(("1", "2" + mark, "~" * 255, "~" * 254 + "-"), 1):
+        for caller, job in ((ann, 2 * number - 1), (bob, 2 * number), (ann, 2 * number - 1)):
+            call = caller.call("POST /v1/tubes/t/jobs", {"body": "x"}, **{"Idempotency-Key": key})
+            assert (await call).body["job"] == job
+    stored = [key.split(" ") for key in api.node.machine.requests.keys]
+    assert {principal for _, principal in stored} == {Principal("ann", ()).mark[1:], mark[1:]}
+    assert max(len(" ".join(parts)) for parts in stored) <= 255
+    spaced = {"Idempotency-Key": f"1 {mark[1:]}"}
+    assert (await ann.call("POST /v1/tubes/t/jobs", {"body": "x"}, **spaced)).status == 400
+    got = await ann.call("POST /v1/tubes/t/jobs", {"body": "y"}, **{"Idempotency-Key": "1"})
+    assert (got.status, 'Key "1" was used' in got.body["detail"]) == (422, True)
+
+
+async def test_a_job_needs_the_right_for_its_tube(make_api: MakeApi) -> None:
+    """A job that does not exist yet cannot be deleted in advance."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use jobs/ann")
+    assert (await root.call("POST /v1/tubes/bob/jobs", {"body": "x"})).body["job"] == 1
+    assert (await ann.call("DELETE /v1/jobs/1")).status == 403
+    assert (await ann.call("DELETE /v1/jobs/2")).code == "job_not_found"
+    assert (await ann.call("POST /v1/tubes/ann/jobs", {"body": "x"})).body["job"] == 2
+    assert (await ann.call("DELETE /v1/jobs/2")).status == 200
+    assert (await ann.call("DELETE /v1/jobs/2")).status == 200
+    dead_letter = {"body": "x", "dead_letter": {"tube": "bob", "after": 1}}
+    assert (await ann.call("POST /v1/tubes/ann/jobs", dead_letter)).status == 403
+
+
+async def test_a_refusal_does_not_name_the_tube_of_a_foreign_job(make_api: MakeApi) -> None:
+    """Ids of jobs are consecutive, so a client could list the tubes of all others."""
+    _, root = await guarded(make_api)
+    await root.call("POST /v1/tubes/merger/jobs", {"body": "x"})
+    ann = await client(root, "ann", "use jobs/ann")
+    for got in (
+        await ann.call("GET /v1/jobs/1"),
+        await ann.call("DELETE /v1/jobs/1"),
+        await ann.call("POST /v1/batch", {"commands": [{"call": "DELETE /v1/jobs/1"}]}),
+    ):
+        assert got.code == "forbidden"
+        assert "merger" not in str(got.body)
+    reader = await client(root, "bob", "read jobs/merger")
+    assert (await reader.call("DELETE /v1/jobs/1")).body["name"] == "merger"
+
+
+async def test_totals_of_tubes_need_the_right_to_read_all_of_them(make_api: MakeApi) -> None:
+    """They include the jobs of other teams."""
+    _, root = await guarded(make_api)
+    await root.call("POST /v1/tubes/bob/jobs", {"body": "x"})
+    ann = await client(root, "ann", "use jobs/ann")
+    assert (await ann.call("GET /v1/tubes")).body == {"tubes": []}
+    assert (await root.call("GET /v1/tubes?prefix=ann")).body["totals"]["jobs"] == 1
+
+
+async def test_a_team_has_a_namespace_with_a_quota(make_api: MakeApi) -> None:
+    """Whatever one team creates, another one can create its own objects."""
+    _, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "admin */ann/"), await client(root, "bob", "admin */bob/")
+    assert (await root.call("PUT /v1/quotas/*%2Fann%2F", {"limit": 2})).status == 200
+    room = {"window_size": 1, "window_interval": "1s", "active_windows": 1}
+    got = [(await ann.call(f"PUT /v1/rooms/ann%2F{number}", room)).status for number in range(4)]
+    assert got == [201, 201, 429, 429]
+    assert (await bob.call("PUT /v1/rooms/bob%2F1", room)).status == 201
+    assert (await ann.call("PUT /v1/quotas/*%2Fann%2F", {"limit": 9})).status == 403
+    quota = {"objects": "*/ann/", "limit": 2, "used": 2}
+    assert (await root.call("GET /v1/quotas")).body["quotas"] == [quota]
+    for objects in ("rooms", "*", "sessions%2Fann", "jobs%2Fann"):
+        refused = await root.call(f"PUT /v1/quotas/{objects}", {"limit": 2})
+        assert (refused.status, refused.body["field"]) == (400, "objects")
+
+
+async def test_each_right_of_a_role_needs_a_known_kind(make_api: MakeApi) -> None:
+    _, root = await guarded(make_api)
+    got = await root.call("PUT /v1/roles/ops", {"rights": ["read */a", "use lock/a"]})
+    assert (got.status, got.body["field"]) == (400, "rights[1]")
+    assert f'"lock" is unknown; use * or one of: {", ".join(KINDS)}' in got.body["detail"]
+
+
+async def test_changes_take_effect_immediately(make_api: MakeApi) -> None:
+    """Roles, deleted tokens, and expired ones."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "read locks")
+    assert (await ann.call("GET /v1/locks")).status == 200
+    await root.call("PUT /v1/roles/of-ann", {"rights": []})
+    assert (await ann.call("GET /v1/locks")).status == 403
+    await root.call("DELETE /v1/tokens/ann")
+    assert (await ann.call("GET /v1/locks")).status == 401
+
+
+async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> None:
+    """So that sessions and keys stay the same when it is turned on."""
+    api = await make_api(principals=Principals([SECRET]))
+    root = Caller(api, root_token(SECRET))
+    ann = await client(root, "ann")
+    assert (await ann.call("GET /v1/whoami")).body["principal"] == "ann"
+    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    assert session.endswith(Principal("ann", ()).mark)
+    assert "totals" in (await ann.call("GET /v1/tubes")).body
+    assert (await api.get("/v1/whoami")).body["principal"] == ""
+    assert (await api.delete(f"/v1/sessions/{session}")).status == 204
+
+
+async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeApi) -> None:
+    """Its pushes and watches end too. Other clients never get them."""
+    api, root = await guarded(make_api)
+    ann, bob = [
+        await ChannelClient.open(api, headers=(await client(root, name, f"use */{name}")).headers)
+        for name in ("ann", "bob")
+    ]
+    session = await ann.session()
+    keepalive = f"POST /v1/sessions/{session}/keepalive"
+    unknown = await ChannelClient.open(api)
+    assert (await unknown.call(keepalive)).code == "access_token_missing"
+    assert (await bob.call(keepalive)).status == 403
+    await root.call("POST /v1/locks/ann/acquire", {"session": session})
+    assert [name for name, _ in await ann.pushes()] == ["granted"]
+    await ann.send([1, "GET /v1/watch"])
+    assert (await ann.next(1))[0] == "open"
+    await root.call("DELETE /v1/tokens/ann")
+    assert (await ann.call(keepalive)).code == "access_token_invalid"
+    await root.call(f"DELETE /v1/sessions/{session}")
+    while (name := (await ann.next(1))[0]) != "bye":
+        assert name == "heartbeat"
+    assert [await each.pushes() for each in (ann, bob, unknown)] == [[], [], []]
+
+
+async def test_long_cbor_messages_need_a_valid_token(make_api: MakeApi) -> None:
+    """Without this limit, any client could keep the node busy with decoding them."""
+    api, root = await guarded(make_api)
+    put = [1, "POST /v1/tubes/t/jobs", {"body": "x" * UNIDENTIFIED_CBOR_BYTES_MAX}]
+    known = await ChannelClient.open(api, CBOR, headers=root.headers)
+    unknown = await ChannelClient.open(api, CBOR, headers=Caller(api, "ct_no_secret").headers)
+    for channel in (known, unknown):
+        await channel.call("GET /v1/whoami")
+        await channel.call("GET /livez")
+        await channel.send(put)
+    assert (await known.next(1))[0] == 201
+    assert (await unknown.socket.receive()).data == 1009
+
+
+async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:
+    """The client then connects again, and gets the events that its new rights allow."""
+    api, root = await guarded(make_api)
+    ann = await client(root, "ann", "read *")
+    url = f"http://{api.host}:{api.port}/v1/watch?after=0"
+    async with api.session.get(url, headers=ann.headers) as response:
+        await root.call("DELETE /v1/tokens/ann")
+        session = (await root.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        text = (await response.content.read()).decode()
+        assert "your rights have changed" in text
+        assert session not in text
+    assert (await ann.call("GET /v1/watch")).status == 401

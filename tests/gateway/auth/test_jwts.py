@@ -1,0 +1,185 @@
+"""JWTs as access tokens over HTTP, signed with real keys."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+from coterie.config.settings import ConfigError
+from coterie.gateway.auth.jwts import JwtIssuers
+from coterie.gateway.auth.principals import Principals, root_token
+from tests.gateway.conftest import Api, ApiResponse, MakeApi
+
+SECRET = b"the secret of this cluster"
+ISSUER = "https://issuer.example/realms/main"
+POD = "system:serviceaccount:shop:mailer"
+ROLE = f"main:{POD}"
+
+
+class Provider:
+    """An issuer with one key for each algorithm, whose public keys are in a file."""
+
+    def __init__(self, folder: Path, name: str = "main") -> None:
+        self.file = folder / f"{name}.json"
+        self.renew()
+
+    def renew(self) -> None:
+        """Replace the keys."""
+        self.keys: dict[str, Any] = {
+            "RS256": rsa.generate_private_key(public_exponent=65537, key_size=2048),
+            "ES256": ec.generate_private_key(ec.SECP256R1()),
+        }
+        public = [
+            jwt.get_algorithm_by_name(name).to_jwk(key.public_key(), as_dict=True) | {"kid": name}
+            for name, key in self.keys.items()
+        ]
+        self.file.write_text(json.dumps({"keys": public}), encoding="utf-8")
+
+    def sign(self, algorithm: str = "RS256", **changes: Any) -> str:
+        """Return a JWT. A claim that is changed to None is left out."""
+        claims = {"iss": ISSUER, "aud": ["coterie"], "sub": POD, "exp": time.time() + 600} | changes
+        claims = {key: value for key, value in claims.items() if value is not None}
+        return jwt.encode(claims, self.keys[algorithm], algorithm, {"kid": algorithm})
+
+
+class Node:
+    """A node that accepts the JWTs of a provider."""
+
+    def __init__(self, api: Api, issuer: JwtIssuers) -> None:
+        self.api = api
+        self.issuer = issuer
+
+    async def call(self, token: str, call: str = "GET /v1/whoami", body: Any = None) -> ApiResponse:
+        headers = {"Authorization": f"Bearer {token}"}
+        return await self.api.call(*call.split(" "), body, headers=headers)
+
+    async def set_role(self, role: str, *rights: str) -> None:
+        got = await self.call(root_token(SECRET), f"PUT /v1/roles/{role}", {"rights": rights})
+        assert got.status == 200, got.body
+
+
+@pytest.fixture
+def provider(tmp_path: Path) -> Provider:
+    return Provider(tmp_path)
+
+
+@pytest.fixture
+async def node(make_api: MakeApi, provider: Provider) -> Node:
+    issuer = JwtIssuers({"main": ISSUER}, "coterie", provider.file.parent)
+    principals = Principals([SECRET], is_on=True, issuers=issuer)
+    return Node(await make_api(principals=principals), issuer)
+
+
+@pytest.mark.parametrize("algorithm", ["RS256", "ES256"])
+async def test_the_subject_has_the_role_of_its_name(
+    node: Node, provider: Provider, algorithm: str
+) -> None:
+    """Changes of the role take effect immediately."""
+    token = provider.sign(algorithm)
+    got = await node.call(token)
+    assert (got.status, got.code) == (401, "access_token_invalid")
+    assert f'there is no role "{ROLE}"' in got.body["detail"]
+    await node.set_role(ROLE, "use locks/mail")
+    assert (await node.call(token)).body == {
+        "principal": ROLE,
+        "roles": [ROLE],
+        "rights": ["use locks/mail"],
+    }
+    session = (await node.call(token, "POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    for lock, status in (("mail", 200), ("other", 403)):
+        got = await node.call(token, f"POST /v1/locks/{lock}/acquire", {"session": session})
+        assert got.status == status
+    assert (await node.call(root_token(SECRET), f"DELETE /v1/roles/{ROLE}")).status == 204
+    assert (await node.call(token)).status == 401
+
+
+async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path: Path) -> None:
+    """The response contains the reason."""
+    await node.set_role(ROLE, "admin *")
+    (tmp_path / "other").mkdir()
+    now = time.time()
+    unsigned = jwt.encode({"iss": ISSUER, "sub": POD}, None, "none", {"kid": "RS256"})
+    symmetric = jwt.encode({"iss": ISSUER, "sub": POD}, "x" * 32, "HS256", {"kid": "RS256"})
+    head, claims, signature = provider.sign().split(".")
+    for token, reason in (
+        (provider.sign(exp=now - 60), "has expired"),
+        (provider.sign(exp=None), 'missing the "exp" claim'),
+        (provider.sign(nbf=now + 60), "not yet valid"),
+        (provider.sign(aud="other"), "Audience doesn't match"),
+        (provider.sign(aud=None), 'missing the "aud" claim'),
+        (provider.sign(iss="https://other.example"), "Unknown issuer"),
+        (provider.sign(iss=None), "Unknown issuer"),
+        (provider.sign(sub=None), 'missing the "sub" claim'),
+        (provider.sign(sub=""), 'no role "main:"'),
+        (provider.sign(sub="\ud800"), 'no role "main:?"'),
+        (Provider(tmp_path / "other").sign(), "Signature verification failed"),
+        (unsigned, "alg value is not allowed"),
+        (symmetric, "alg value is not allowed"),
+        (jwt.encode({"iss": ISSUER}, provider.keys["RS256"], "RS256"), "Unknown key"),
+        (f"{head}.{claims}x.{signature}", "invalid JWT"),
+        (f"{head}.{claims}", "Not enough segments"),
+        ("x", "Not enough segments"),
+    ):
+        got = await node.call(token)
+        assert (got.status, got.code) == (401, "access_token_invalid"), reason
+        assert reason in got.body["detail"]
+
+
+async def test_an_issuer_cannot_act_for_the_clients_of_another(
+    make_api: MakeApi, provider: Provider, tmp_path: Path
+) -> None:
+    other = Provider(tmp_path, "other")
+    issuers = JwtIssuers({"main": ISSUER, "other": "https://other.example"}, "coterie", tmp_path)
+    node = Node(
+        await make_api(principals=Principals([SECRET], is_on=True, issuers=issuers)), issuers
+    )
+    await node.set_role(ROLE, "admin *")
+    await node.set_role("other:ann", "read *")
+    assert (await node.call(provider.sign())).body["principal"] == ROLE
+    assert (await node.call(other.sign())).status == 401
+    for subject, status in (("ann", 200), (POD, 401), (ROLE, 401)):
+        token = other.sign(iss="https://other.example", sub=subject)
+        assert (await node.call(token)).status == status
+
+
+async def test_the_built_in_roles_are_not_for_names(node: Node, provider: Provider) -> None:
+    """Otherwise, a user whom the issuer calls "admin" could do everything."""
+    for name in ("admin", "reader", "root"):
+        assert (await node.call(provider.sign(sub=name))).status == 401
+
+
+async def test_an_accepted_jwt_expires(
+    node: Node, provider: Provider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also if the node has cached its principal."""
+    await node.set_role(ROLE, "read *")
+    monkeypatch.setattr("coterie.gateway.auth.jwts.SKEW_MS_MAX", 0)
+    token = provider.sign(exp=int(time.time()) + 2)
+    assert (await node.call(token)).status == 200
+    while (got := await node.call(token)).status == 200:
+        assert time.time() < jwt.decode(token, options={"verify_signature": False})["exp"] + 1
+    assert "has expired" in got.body["detail"]
+
+
+async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider) -> None:
+    """A file that cannot be used is reported once, and changes nothing."""
+    await node.set_role(ROLE, "read *")
+    old = provider.sign()
+    assert (await node.call(old)).status == 200
+    assert not node.issuer.renew()
+    for text in ("", "[]", "{}", '{"keys": [{"kty": "oct", "k": "AAAA"}]}'):
+        provider.file.write_text(text, encoding="utf-8")
+        with pytest.raises(ConfigError, match="expected a readable JWKS file"):
+            node.issuer.renew()
+        assert not node.issuer.renew()
+    assert (await node.call(old)).status == 200
+    provider.renew()
+    assert node.issuer.renew()
+    assert (await node.call(old)).status == 401
+    assert (await node.call(provider.sign())).status == 200

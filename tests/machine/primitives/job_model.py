@@ -1,0 +1,679 @@
+"""A simple model of jobs: a flat list, which is searched in each step."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from coterie.api import limits
+from coterie.api.failures import Failure, LastError
+from coterie.api.jobs import (
+    BuryJob,
+    CancelJob,
+    CancelKey,
+    Cancelled,
+    DeadLetter,
+    DeleteJob,
+    DuplicateKey,
+    JobDeleted,
+    JobKicked,
+    JobMoved,
+    JobNotFound,
+    JobPut,
+    JobReserved,
+    JobView,
+    KeepTubes,
+    KickJob,
+    KickTube,
+    NotReserved,
+    OneReserved,
+    PauseTube,
+    PurgeTube,
+    PutJob,
+    ReleaseJob,
+    Reservation,
+    Reserved,
+    ReserveJob,
+    ReserveJobs,
+    ReturnJob,
+    Touched,
+    TouchJob,
+    TubeKicked,
+    TubePaused,
+    TubePurged,
+    TubesKept,
+    TubeView,
+)
+from coterie.api.schema.base import Command, Outcome, QueueFull, StaleToken
+from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
+
+NOBODY = ""
+
+
+@dataclass
+class ModelJob:
+    """A job. `at` is its due time, or the number of its burial."""
+
+    id: int
+    tube: str
+    body: bytes
+    is_text: bool
+    key: str | None
+    priority: int
+    delay_ms: int
+    ttr_ms: int
+    put_ms: int
+    due_ms: int | None
+    letter: DeadLetter | None
+    state: str = "ready"
+    at: int = 0
+    token: int = 0
+    session: str | None = None
+    since_ms: int = 0
+    until_ms: int = 0
+    attempts: int = 0
+    failures: int = 0
+    error: LastError | None = None
+    timeouts: int = 0
+    releases: int = 0
+    buries: int = 0
+    kicks: int = 0
+    came_from: str | None = None
+    date_ms: int | None = None
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """Return its position among the jobs in its state."""
+        if self.state == "ready":
+            return self.priority, -(10**30) if self.due_ms is None else self.due_ms, self.id
+        return (self.token if self.state == "reserved" else self.at), 0, self.id
+
+
+@dataclass
+class ModelTube:
+    """The settings and counters of a tube."""
+
+    number: int
+    total: int = 0
+    deletes: int = 0
+    pauses: int = 0
+    paused_for_ms: int = 0
+    resumes_ms: int | None = None
+    keepers: list[str] = field(default_factory=list)
+
+
+@dataclass
+class JobModel(PrimitiveModel):
+    """All jobs and tubes."""
+
+    jobs: list[ModelJob] = field(default_factory=list)
+    tubes: dict[str, ModelTube] = field(default_factory=dict)
+    last_id: int = 0
+    skipped: int = 0
+    made: int = 0
+    burials: int = 0
+    timeouts: int = 0
+    is_expiring: bool = False
+    wall_ms: int = 0  # For the next entry.
+    kicks_left: int = 0
+    purges_left: int = 0
+
+    # Time.
+
+    def dated(self) -> list[ModelJob]:
+        """Return delayed jobs with a date, in order."""
+        found = [job for job in self.jobs if job.date_ms is not None]
+        return sorted(found, key=lambda job: (job.date_ms, job.id))
+
+    def apply(
+        self, index: int, now_ms: int, commands: list[tuple[int, Command]]
+    ) -> list[tuple[int, Outcome]]:
+        before_ms = self.time_ms
+        self.index, self.outcomes = index, []
+        self.kicks_left = limits.JOBS_KICKED_PER_ENTRY_MAX
+        self.purges_left = limits.JOBS_PURGED_PER_ENTRY_MAX
+        self.time_ms = max(self.time_ms, now_ms)
+        # The others wait for the next millisecond.
+        held_up = [job.id for job in self.heads() if job.at <= before_ms]
+        fell = 0
+        while True:
+            due = self.due()
+            if fell < limits.JOBS_DUE_PER_ENTRY_MAX:
+                for job in self.heads():
+                    at = before_ms + 1 if job.id in held_up else job.at
+                    if at <= self.time_ms:
+                        due.append((at, 7, job.id))
+            if not due:
+                break
+            _, kind, number = min(due)
+            fell += kind == 7
+            self.meet(kind, number)
+            self.tidy()
+        for job in self.dated():
+            late_ms = self.wall_ms - (job.date_ms or 0)
+            if late_ms >= limits.JOB_DATE_MARGIN_MS and fell < limits.JOBS_DUE_PER_ENTRY_MAX:
+                fell += 1
+                if job.due_ms is not None:
+                    job.due_ms = self.time_ms - late_ms
+                self.stand(job, 0)
+                self.hand_out([job.tube])
+                self.tidy()
+        for seq, command in commands:
+            freed: list[str] = []
+            answer = self.answer(seq, command, freed)
+            self.outcomes.append((seq, answer))
+            self.hand_out(freed)
+            self.tidy()
+        return self.outcomes
+
+    def heads(self) -> list[ModelJob]:
+        """Return the first delayed job of each tube."""
+        lines = [self.line(name, "delayed") for name in self.tubes]
+        return [line[0] for line in lines if line]
+
+    def due(self) -> list[tuple[int, int, int]]:
+        return [
+            *super().due(),
+            *(
+                (job.until_ms, 8, job.token)
+                for job in self.jobs
+                if job.state == "reserved" and job.until_ms <= self.time_ms
+            ),
+            *(
+                (tube.resumes_ms, 9, tube.number)
+                for tube in self.tubes.values()
+                if tube.resumes_ms is not None and tube.resumes_ms <= self.time_ms
+            ),
+        ]
+
+    def meet(self, kind: int, number: int) -> None:
+        """Handle a deadline."""
+        if kind == 1:
+            (session,) = (s for s in self.sessions if s.token == number)
+            self.hand_out(self.end(session))
+        elif kind == 2:
+            (wait,) = (w for w in self.waits if w.order == number)
+            self.tell(wait, Reserved(()))
+            self.left(wait)
+        elif kind == 7:
+            (job,) = (j for j in self.jobs if j.id == number)
+            job.state, job.date_ms = "ready", None
+            self.hand_out([job.tube])
+        elif kind == 8:
+            (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
+            job.timeouts += 1
+            self.timeouts += 1
+            lasted_ms = self.time_ms - job.since_ms
+            self.fail(job, Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"))
+            self.back(job, has_failed=True)
+            self.hand_out([job.tube])
+        else:
+            ((name, tube),) = ((n, t) for n, t in self.tubes.items() if t.number == number)
+            tube.resumes_ms = None
+            self.hand_out([name])
+
+    def next_deadline_ms(self) -> int | None:
+        ends = [job.until_ms for job in self.jobs if job.state == "reserved"]
+        ends += [max(job.at, self.time_ms + 1) for job in self.heads()]
+        ends += [tube.resumes_ms for tube in self.tubes.values() if tube.resumes_ms is not None]
+        other = super().next_deadline_ms()
+        return min(ends if other is None else [*ends, other], default=None)
+
+    def next_wall_ms(self) -> int | None:
+        """Return when the first date is due."""
+        dates = [job.date_ms for job in self.jobs if job.date_ms is not None]
+        return min(dates) + limits.JOB_DATE_MARGIN_MS if dates else None
+
+    # Queries.
+
+    def job(self, job_id: int) -> ModelJob | None:
+        """Return the job with this id."""
+        return next((job for job in self.jobs if job.id == job_id), None)
+
+    def job_of(self, tube: str, key: str) -> ModelJob | None:
+        """Return the job of a tube that uses this key."""
+        return next(
+            (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.came_from is None), None
+        )
+
+    def line(self, tube: str, state: str) -> list[ModelJob]:
+        """Return the jobs of a tube in one state, in order."""
+        found = [job for job in self.jobs if (job.tube, job.state) == (tube, state)]
+        return sorted(found, key=lambda job: job.rank)
+
+    def queue(self, tube: str) -> list[NaiveWait]:
+        """Return the waiters of a tube, in order."""
+        return sorted((w for w in self.waits if tube in w.wants[0]), key=lambda w: w.arrival)
+
+    def gives(self, tube: str) -> bool:
+        """Return whether it has a job for a waiter."""
+        known = self.tubes.get(tube)
+        return known is not None and known.resumes_ms is None and bool(self.line(tube, "ready"))
+
+    def size(self, job: ModelJob) -> int:
+        """Return the size of the body and of the texts of the last error."""
+        error = "" if job.error is None else job.error.type + job.error.message
+        return len(job.body) + len(error.encode())
+
+    def things(self, session: str) -> int:
+        """Return the number of objects that a session holds or waits for."""
+        jobs = sum(job.session == session for job in self.jobs)
+        waits = sum(wait.session == session for wait in self.waits)
+        return jobs + waits + sum(session in tube.keepers for tube in self.tubes.values())
+
+    def tube_info(self, name: str) -> TubeView | None:
+        """Return the view of a tube."""
+        tube = self.tubes.get(name)
+        if tube is None:
+            return None
+        queue = self.queue(name)
+        ready = self.line(name, "ready")
+        return TubeView(
+            tube=name,
+            ready=len(ready),
+            delayed=len(self.line(name, "delayed")),
+            reserved=len(self.line(name, "reserved")),
+            buried=len(self.line(name, "buried")),
+            urgent=sum(job.priority < 1024 for job in ready),
+            waiting=len(queue),
+            total_jobs=tube.total,
+            deletes=tube.deletes,
+            pauses=tube.pauses,
+            paused_for_ms=0 if tube.resumes_ms is None else tube.paused_for_ms,
+            resumes_in_ms=0 if tube.resumes_ms is None else tube.resumes_ms - self.time_ms,
+            oldest_wait_ms=self.time_ms - queue[0].since_ms if queue else None,
+            dead=sum(job.tube == name and job.came_from is not None for job in self.jobs),
+            oldest_ready_ms=max((self.time_ms - job.put_ms for job in ready), default=None),
+        )
+
+    def job_info(self, job: ModelJob, entry: int) -> JobView:
+        """Return the view of a job, without `entry`."""
+        is_held = job.state == "reserved"
+        left_ms = job.until_ms if is_held else job.at if job.state == "delayed" else self.time_ms
+        return JobView(
+            job=job.id,
+            tube=job.tube,
+            state=job.state,
+            body=job.body,
+            is_text=job.is_text,
+            key=job.key,
+            priority=job.priority,
+            age_ms=self.time_ms - job.put_ms,
+            delay_ms=job.delay_ms,
+            ttr_ms=job.ttr_ms,
+            time_left_ms=max(0, left_ms - self.time_ms),
+            attempts=job.attempts,
+            failures=job.failures,
+            last_error=job.error,
+            timeouts=job.timeouts,
+            releases=job.releases,
+            buries=job.buries,
+            kicks=job.kicks,
+            came_from=job.came_from,
+            dead_letter=job.letter,
+            token=job.token if is_held else None,
+            session=job.session if is_held else None,
+            reserved_for_ms=self.time_ms - job.since_ms if is_held else None,
+            due_in_ms=None if job.due_ms is None else job.due_ms - self.time_ms,
+            at_ms=job.date_ms,
+            entry=entry,
+        )
+
+    # Changes.
+
+    def tube(self, name: str) -> ModelTube:
+        """Return a tube, and create it if necessary."""
+        if name not in self.tubes:
+            self.made += 1
+            self.tubes[name] = ModelTube(self.made)
+        return self.tubes[name]
+
+    def tidy(self) -> None:
+        """Remove unused tubes."""
+        for name, tube in list(self.tubes.items()):
+            has_jobs = any(job.tube == name for job in self.jobs)
+            is_busy = has_jobs or self.queue(name) or tube.resumes_ms is not None
+            if not is_busy and not tube.keepers:
+                del self.tubes[name]
+
+    def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
+        """Return the delay of a job, and its date."""
+        if command.at_ms is not None:
+            return max(0, command.at_ms - self.wall_ms), command.at_ms
+        date_ms = self.wall_ms + command.delay_ms
+        return command.delay_ms, date_ms if command.counts_downtime else None
+
+    def stand(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
+        """Make a job ready or delayed."""
+        job.date_ms = date_ms if delay_ms > 0 else None
+        job.session, job.token = None, 0
+        job.state = "delayed" if delay_ms > 0 else "ready"
+        job.at = self.time_ms + delay_ms
+
+    def fail(self, job: ModelJob, why: Failure) -> None:
+        """Count a failed attempt of a reserved job."""
+        session = None if job.session is None else self.find(job.session)
+        worker = why.worker or (None if session is None else session.id)
+        job.failures += 1
+        job.error = LastError(why.type, why.message, worker, self.wall_ms)
+
+    def back(
+        self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool
+    ) -> None:
+        """End a reservation, without deleting the job."""
+        letter = job.letter
+        if letter is not None and has_failed:
+            has_room = letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX
+            if job.failures >= letter.after and has_room:
+                job.came_from, job.letter, job.tube = job.tube, None, letter.tube
+                self.tube(letter.tube).total += 1
+                delay_ms = 0
+        self.stand(job, delay_ms, date_ms)
+
+    def reserve(self, job: ModelJob, session: str, hold_ms: int | None = None) -> Reservation:
+        """Reserve a job."""
+        lasts_ms = hold_ms or job.ttr_ms
+        job.date_ms = None
+        job.state, job.token, job.session = "reserved", self.next_token(), session or None
+        job.since_ms, job.until_ms = self.time_ms, self.time_ms + lasts_ms
+        job.attempts += 1
+        return Reservation(
+            job.id,
+            job.tube,
+            job.body,
+            job.is_text,
+            job.token,
+            lasts_ms,
+            job.priority,
+            job.attempts,
+            job.key,
+            job.failures,
+            job.letter,
+        )
+
+    def take(
+        self, tubes: tuple[str, ...], limit: int, session: str, hold_ms: int | None
+    ) -> tuple[Reservation, ...]:
+        """Reserve the first jobs of these tubes."""
+        if session:
+            limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.things(session)))
+        taken: list[Reservation] = []
+        while len(taken) < limit:
+            ready = [job for name in tubes if self.gives(name) for job in self.line(name, "ready")]
+            if not ready:
+                break
+            best = min(ready, key=lambda job: job.rank)
+            size = sum(len(one.body) for one in taken) + len(best.body)
+            if taken and size > limits.RESERVED_BYTES_MAX:
+                break
+            taken.append(self.reserve(best, session, hold_ms))
+        return tuple(taken)
+
+    def end(self, session: NaiveSession) -> list[str]:
+        # A closed session still had time left.
+        self.is_expiring = session.ends_ms <= self.time_ms
+        return super().end(session)
+
+    def free(self, session: str) -> list[str]:
+        mine = sorted((j for j in self.jobs if j.session == session), key=lambda job: job.token)
+        for job in mine:
+            if self.is_expiring:
+                self.fail(job, Failure("session_expired", f"session {session} expired", session))
+            self.back(job, has_failed=self.is_expiring)
+        for tube in self.tubes.values():
+            tube.keepers = [keeper for keeper in tube.keepers if keeper != session]
+        return [job.tube for job in mine]
+
+    def hand_out(self, names: list[str]) -> None:
+        for name in names:
+            while self.gives(name) and (queue := self.queue(name)):
+                wait = queue[0]
+                tubes, limit, hold_ms = wait.wants
+                if wait.session:
+                    session = self.find(wait.session)
+                    assert session is not None
+                    if session.ends_ms <= self.time_ms:
+                        names.extend(self.end(session))
+                        continue
+                taken = self.take(tubes, limit, wait.session, hold_ms)
+                self.tell(wait, Reserved(taken))
+
+    def thing(self, _: str, wants: Any) -> object:
+        """Return all tubes; an entry in one queue is one in all of them."""
+        return wants[0]
+
+    def position(self, wait: NaiveWait) -> int:
+        return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
+
+    def remove(self, job: ModelJob) -> None:
+        """Remove a job."""
+        self.jobs.remove(job)
+
+    # Commands.
+
+    def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
+        if isinstance(command, PutJob):
+            return self.put(command, freed)
+        if isinstance(command, ReserveJobs):
+            return self.reserve_some(seq, command)
+        if isinstance(command, KickTube):
+            name = command.tube
+            line = self.line(name, "buried") or self.line(name, "delayed")
+            kicked = line[: min(command.bound, self.kicks_left)]
+            self.kicks_left -= len(kicked)
+            for job in kicked:
+                job.kicks += 1
+                self.stand(job, 0)
+            freed.append(name)
+            return TubeKicked(name, len(kicked), len(line) - len(kicked))
+        if isinstance(command, PurgeTube):
+            states = ("ready", "delayed", "reserved", "buried")
+            found = [job for state in states for job in self.line(command.tube, state)]
+            found = [job for job in found if command.state in {None, job.state}]
+            purged = found[: self.purges_left]
+            self.purges_left -= len(purged)
+            for job in purged:
+                self.remove(job)
+            return TubePurged(command.tube, len(purged), len(found) - len(purged))
+        if isinstance(command, CancelKey):
+            found = self.job_of(command.tube, command.key)
+            return self.cancel(None if found is None else found.id)
+        if isinstance(command, CancelJob):
+            return self.cancel(command.job)
+        if isinstance(command, PauseTube):
+            return self.pause(command, freed)
+        if isinstance(command, KeepTubes):
+            return self.keep(command)
+        if isinstance(command, (ReserveJob, KickJob)):
+            return self.one(command, freed)
+        assert isinstance(command, (DeleteJob, ReleaseJob, BuryJob, TouchJob, ReturnJob))
+        return self.held(command, freed)
+
+    def put(self, command: PutJob, freed: list[str]) -> Outcome:
+        """Put a job."""
+        if command.tube not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
+            return QueueFull("tubes", limits.TUBES_MAX)
+        if command.key is not None and (other := self.job_of(command.tube, command.key)):
+            return DuplicateKey(command.tube, command.key, other.id, other.state)
+        if command.is_id:
+            for other in self.jobs:
+                if (other.tube, other.key, str(other.id)) == (command.tube, None, command.key):
+                    return DuplicateKey(command.tube, command.key, other.id, other.state)
+        if len(self.jobs) >= limits.JOBS_MAX:
+            return QueueFull("jobs", limits.JOBS_MAX)
+        if sum(map(self.size, self.jobs)) + len(command.body) > limits.JOB_BYTES_MAX:
+            return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        self.last_id += 1
+        while command.key is None and self.job_of(command.tube, str(self.last_id)):
+            self.last_id += 1
+            self.skipped += 1
+        delay_ms, date_ms = self.delay_of(command)
+        job = ModelJob(
+            self.last_id,
+            command.tube,
+            command.body,
+            command.is_text,
+            command.key,
+            command.priority,
+            delay_ms,
+            max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
+            self.time_ms,
+            self.time_ms + delay_ms - command.overdue_ms if command.by_due else None,
+            command.dead_letter,
+        )
+        self.tube(command.tube).total += 1
+        self.stand(job, delay_ms, date_ms)
+        self.jobs.append(job)
+        freed.append(job.tube)
+        return JobPut(job.id, job.tube, job.state)
+
+    def session_of(self, session: str | None) -> tuple[NaiveSession | None, Outcome | None]:
+        """Return a session, or the refusal."""
+        if session is None:
+            return None, None
+        found = self.find(session)
+        if found is None:
+            return None, self.nobody(session)
+        if self.things(session) + 1 > limits.OWNED_PER_SESSION_MAX:
+            return None, QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        return found, None
+
+    def reserve_some(self, seq: int, command: ReserveJobs) -> Outcome:
+        """Reserve jobs, or wait."""
+        _, refusal = self.session_of(command.session)
+        if refusal is not None:
+            return refusal
+        taken = self.take(command.tubes, command.limit, command.session or NOBODY, command.hold_ms)
+        if taken or command.wait_ms <= 0:
+            return Reserved(taken)
+        if len(self.waits) >= limits.PARKED_MAX:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        for name in command.tubes:
+            if len(self.queue(name)) >= limits.WAITERS_PER_TUBE_MAX:
+                return QueueFull("waiters of a tube", limits.WAITERS_PER_TUBE_MAX)
+        tubes = tuple(dict.fromkeys(command.tubes))
+        if len({*self.tubes, *tubes}) > max(limits.TUBES_MAX, len(self.tubes)):
+            return QueueFull("tubes", limits.TUBES_MAX)
+        for name in tubes:
+            self.tube(name)
+        wants = (tubes, command.limit, command.hold_ms)
+        return self.park(seq, tubes[0], command.session or NOBODY, command.wait_ms, wants)
+
+    def taken(self, job: ModelJob) -> JobReserved:
+        """Return the refusal for a reserved job."""
+        return JobReserved(
+            job.id,
+            job.session,
+            self.time_ms - job.since_ms,
+            job.until_ms - self.time_ms,
+            job.token,
+        )
+
+    def one(self, command: ReserveJob | KickJob, freed: list[str]) -> Outcome:
+        """Reserve or kick a job."""
+        session = NOBODY
+        if isinstance(command, ReserveJob):
+            _, refusal = self.session_of(command.session)
+            if refusal is not None:
+                return refusal
+            session = command.session or NOBODY
+        job = self.job(command.job)
+        if job is None:
+            return JobNotFound(command.job)
+        if job.state == "reserved":
+            return self.taken(job)
+        if isinstance(command, ReserveJob):
+            return OneReserved(self.reserve(job, session))
+        was_ready = job.state == "ready"
+        if not was_ready:
+            job.kicks += 1
+            self.stand(job, 0)
+            freed.append(job.tube)
+        return JobKicked(job.id, job.tube, not was_ready)
+
+    def held(
+        self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob, freed: list[str]
+    ) -> Outcome:
+        """Run a command with a token."""
+        job = self.job(command.job)
+        if job is None:
+            return JobNotFound(command.job)
+        if command.token is None:
+            if job.state == "reserved":
+                return self.taken(job)
+        elif job.state != "reserved":
+            return NotReserved(job.id, command.token, job.state)
+        elif job.token != command.token:
+            return StaleToken(str(job.id), command.token, job.token, "job")
+        if isinstance(command, DeleteJob):
+            self.tube(job.tube).deletes += 1
+            self.remove(job)
+            return JobDeleted(job.id, job.tube)
+        if isinstance(command, TouchJob):
+            job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
+            return Touched(job.id, job.tube, job.until_ms - self.time_ms)
+        if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
+            job.priority = command.priority
+        if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:
+            self.fail(job, command.error)
+        if isinstance(command, ReleaseJob):
+            job.releases += 1
+            job.delay_ms, date_ms = self.delay_of(command)
+            if job.due_ms is not None and job.delay_ms > 0:
+                job.due_ms = self.time_ms + job.delay_ms
+            self.back(job, job.delay_ms, date_ms, has_failed=command.error is not None)
+        elif isinstance(command, BuryJob):
+            job.buries += 1
+            self.burials += 1
+            self.stand(job, 0)
+            job.state, job.at = "buried", self.burials
+        else:
+            job.attempts -= 1
+            self.stand(job, 0)
+        freed.append(job.tube)
+        return JobMoved(job.id, job.tube, job.state)
+
+    def cancel(self, job_id: int | None) -> Cancelled:
+        """Delete or cancel a job without a reservation."""
+        job = None if job_id is None else self.job(job_id)
+        if job is None:
+            return Cancelled(job_id, False, "gone", None)
+        if job.state == "reserved":
+            return Cancelled(job.id, False, "reserved", job.until_ms - self.time_ms)
+        self.remove(job)
+        return Cancelled(job.id, True, "gone", None)
+
+    def keep(self, command: KeepTubes) -> Outcome:
+        """Keep and drop tubes."""
+        session = command.session
+        if self.find(session) is None:
+            return self.nobody(session)
+        mine = [name for name, tube in self.tubes.items() if session in tube.keepers]
+        new = [name for name in dict.fromkeys(command.keep) if name not in mine]
+        if self.things(session) + len(new) > limits.OWNED_PER_SESSION_MAX:
+            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+        if len({*self.tubes, *new}) > max(limits.TUBES_MAX, len(self.tubes)):
+            return QueueFull("tubes", limits.TUBES_MAX)
+        for name in new:
+            self.next_token()
+            self.tube(name).keepers.append(session)
+        for name in command.drop:
+            if name in mine and name not in command.keep:
+                mine.remove(name)
+                self.tubes[name].keepers.remove(session)
+        return TubesKept(session)
+
+    def pause(self, command: PauseTube, freed: list[str]) -> Outcome:
+        """Pause or resume a tube."""
+        name = command.tube
+        if name not in self.tubes:
+            if command.for_ms == 0:
+                return TubePaused(name, 0)
+            if len(self.tubes) >= limits.TUBES_MAX:
+                return QueueFull("tubes", limits.TUBES_MAX)
+        tube = self.tube(name)
+        tube.pauses += 1
+        tube.paused_for_ms = command.for_ms
+        tube.resumes_ms = self.time_ms + command.for_ms if command.for_ms else None
+        freed.append(name)
+        return TubePaused(name, command.for_ms)

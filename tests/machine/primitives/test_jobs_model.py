@@ -1,0 +1,402 @@
+"""Jobs against a simple model, and against their invariants, with random log entries.
+
+A failing walk prints its number; `--seed N` shifts all walks to other ones.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.failures import Failure
+from coterie.api.jobs import (
+    STATES,
+    BuryJob,
+    CancelJob,
+    CancelKey,
+    Cancelled,
+    DeadLetter,
+    DeleteJob,
+    JobDeleted,
+    JobPut,
+    KeepTubes,
+    KickJob,
+    KickTube,
+    OneReserved,
+    PauseTube,
+    PurgeTube,
+    PutJob,
+    ReleaseJob,
+    Reservation,
+    Reserved,
+    ReserveJob,
+    ReserveJobs,
+    ReturnJob,
+    TouchJob,
+    TubePurged,
+)
+from coterie.api.schema.base import Abandon, Command, Outcome
+from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.machine import Machine
+from coterie.wire import cbor, commands
+from tests.machine.drive import listed
+from tests.machine.naive import as_modelled
+from tests.machine.primitives.job_model import JobModel
+from tests.machine.snapshots import reloaded
+from tests.walks import scaled, walk_rng
+
+WALKS = range(scaled(12))
+ENTRIES = 100
+TUBES = ("mail", "pics", "dead")
+KEYS = ("k1", "k2", "3", "9", "10", "12")
+PRIORITIES = (0, 0, 0, -3, 5, 2000)
+DELAYS_MS = (0, 0, 0, 3, 20, 80)
+TTRS_MS = (0, 15, 40, 40, 200)
+WAITS_MS = (0, 0, 10, 60, 300)
+
+
+class Walk:
+    """Random entries of one node, which learns ids and tokens from the answers."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self.rng = rng
+        self.now_ms = 0
+        self.offset_ms = 10_000
+        self.seq = 0
+        self.sessions: list[str] = []
+        self.jobs: list[int] = [1]
+        self.held: list[tuple[int, int]] = [(1, 1)]
+
+    def entry(self, next_deadline_ms: int | None) -> list[tuple[int, Command]]:
+        """The next entry, at `now_ms`: often at, just before or just after the next deadline."""
+        rng = self.rng
+        dice = rng.random()
+        if next_deadline_ms is not None and dice < 0.3:
+            self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
+        elif dice < 0.95:
+            self.now_ms += rng.choice((0, 0, 1, 4, 15))
+        else:
+            self.now_ms += 150
+        if rng.random() < 0.1:
+            # A time without a leader, or a clock that is wrong, for long or not.
+            self.offset_ms = 10_000 + rng.choice((0, 3, 60, 300, 600, -200))
+        made = []
+        for _ in range(rng.choice((0, 1, 1, 2, 3, 5))):
+            self.seq += 1
+            made.append((self.seq, self.command()))
+        return made
+
+    def command(self) -> Command:
+        rng = self.rng
+        dice = rng.random()
+        if dice < 0.06 or not self.sessions:
+            return OpenSession("s", rng.choice((20, 60, 200)))
+        if dice < 0.12:
+            return rng.choice((KeepAlive, KeepAlive, CloseSession))(rng.choice(self.sessions))
+        if dice < 0.15:
+            return Abandon(max(1, self.seq - rng.randrange(1, 6)))
+        if dice < 0.40:
+            return self.put()
+        session = rng.choice(self.sessions) if rng.random() < 0.5 else None
+        if dice < 0.62:
+            tubes = tuple(rng.choices(TUBES, k=rng.choice((1, 1, 2, 3))))
+            limit, hold_ms = rng.choice((1, 1, 1, 2, 4)), rng.choice((None, None, 1, 90, 1500))
+            return ReserveJobs(tubes, session, limit, rng.choice(WAITS_MS), hold_ms)
+        job, token = rng.choice(self.held[-6:])
+        if rng.random() < 0.1:
+            token += rng.choice((-1, 1))
+        some = rng.choice(self.jobs[-8:])
+        priority = rng.choice((None, None, *PRIORITIES))
+        error = rng.choice((None, Failure("ValueError", "no"), Failure("E", "é\n" * 9, "w")))
+        return rng.choice(
+            (
+                ReserveJob(some, session),
+                DeleteJob(job, max(0, token)),
+                DeleteJob(some),
+                ReleaseJob(
+                    job, max(0, token), priority, rng.choice(DELAYS_MS), error, **self.date()
+                ),
+                ReleaseJob(job, max(0, token)),
+                BuryJob(job, max(0, token), priority, error),
+                TouchJob(job, max(0, token)),
+                ReturnJob(job, max(0, token)),
+                KickJob(some),
+                KickTube(rng.choice(TUBES), rng.choice((0, 1, 2, 9))),
+                PurgeTube(rng.choice(TUBES), rng.choice((None, *STATES, *STATES))),
+                CancelJob(some),
+                CancelKey(rng.choice(TUBES), rng.choice(KEYS)),
+                PauseTube(rng.choice(TUBES), rng.choice((0, 0, 10, 40))),
+                KeepTubes(
+                    rng.choice(self.sessions),
+                    tuple(rng.choices((*TUBES, "kept"), k=rng.choice((0, 1, 2)))),
+                    tuple(rng.choices((*TUBES, "kept"), k=rng.choice((0, 1, 2)))),
+                ),
+            )
+        )
+
+    def wall_ms(self) -> int:
+        """Return the wall time of the leader."""
+        return self.now_ms + self.offset_ms
+
+    def date(self) -> dict[str, Any]:
+        """Return a random wall time for a job, or none."""
+        dice = self.rng.random()
+        if dice < 0.15:
+            return {"at_ms": self.wall_ms() + self.rng.choice((-10, 0, 5, 150, 500))}
+        return {"counts_downtime": dice < 0.4}
+
+    def put(self) -> PutJob:
+        rng = self.rng
+        letter = DeadLetter("dead", rng.choice((1, 2)))
+        return PutJob(
+            rng.choice(TUBES),
+            b"x" * rng.choice((0, 1, 10, 70)),
+            rng.random() < 0.5,
+            rng.choice(PRIORITIES),
+            rng.choice(DELAYS_MS),
+            rng.choice(TTRS_MS),
+            rng.choice((None, None, None, *KEYS)),
+            letter if rng.random() < 0.3 else None,
+            rng.random() < 0.2,
+            rng.choice((0, 0, 5, 10_000)),
+            rng.random() < 0.5,
+            **self.date(),
+        )
+
+    def read(self, told: list[tuple[int, Outcome]]) -> None:
+        """Store ids and tokens from the outcomes."""
+        for _, outcome in told:
+            if isinstance(outcome, SessionOpened):
+                self.sessions = [*self.sessions[-4:], outcome.session]
+            elif isinstance(outcome, JobPut):
+                self.jobs.append(outcome.job)
+            for one in reservations(outcome):
+                self.held.append((one.job, one.token))
+
+
+def reservations(outcome: Outcome) -> tuple[Reservation, ...]:
+    """Return the reserved jobs of an outcome."""
+    if isinstance(outcome, Reserved):
+        return outcome.jobs
+    return (outcome.reservation,) if isinstance(outcome, OneReserved) else ()
+
+
+def applied(
+    machine: Machine, index: int, walk: Walk, made: list[tuple[int, Command]]
+) -> list[tuple[int, Outcome]]:
+    """Apply an entry as it comes over the wire."""
+    requests = tuple(LogRequest(seq, commands.decode(commands.encode(one))) for seq, one in made)
+    groups = (Group(Origin("n1", 1), 0, requests),) if requests else ()
+    answers = machine.apply(index, LogEntry(walk.now_ms, walk.wall_ms(), groups))
+    return [(answer.request.seq, as_modelled(answer.outcome)) for answer in answers]
+
+
+@pytest.fixture(autouse=True)
+def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reservations that run out within a walk, and a kick that is bounded."""
+    monkeypatch.setattr(limits, "JOB_TTR_MS_MIN", 10)
+    monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 5)
+    monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 3)
+    monkeypatch.setattr(limits, "JOB_DATE_MARGIN_MS", 5)
+
+
+@pytest.fixture
+def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Limits so low that walks run into them."""
+    for name, limit in (
+        ("JOBS_MAX", 8),
+        ("JOB_BYTES_MAX", 200),
+        ("TUBES_MAX", 2),
+        ("WAITERS_PER_TUBE_MAX", 2),
+        ("OWNED_PER_SESSION_MAX", 3),
+        ("PARKED_MAX", 3),
+        ("RESERVED_BYTES_MAX", 12),
+        ("JOBS_DUE_PER_ENTRY_MAX", 1),
+        ("RECORDS_PER_ROW_MAX", 3),
+    ):
+        monkeypatch.setattr(limits, name, limit)
+
+
+def look_the_same(machine: Machine, model: JobModel) -> None:
+    """Check that all views equal those of the model."""
+    views, now_ms = machine.jobs.views, model.time_ms
+    names = sorted(model.tubes)
+    assert listed(views, now_ms) == [model.tube_info(name) for name in names]
+    seen = 0
+    for name in names:
+        for state in STATES:
+            found = views.jobs(name, state, now_ms, limit=100)
+            line = model.line(name, state)
+            assert found == [
+                model.job_info(job, info.entry) for job, info in zip(line, found, strict=True)
+            ]
+            seen += len(found)
+    assert seen == len(machine.jobs) == len(model.jobs)
+    totals = views.totals()
+    assert (totals.put, totals.timeouts) == (model.last_id - model.skipped, model.timeouts)
+    assert totals.bytes == sum(model.size(job) for job in model.jobs)
+    for state in STATES:
+        assert getattr(totals, state) == sum(job.state == state for job in model.jobs)
+    assert totals.waiting == machine.core.parked == len(model.waits)
+    assert machine.next_deadline_ms() == model.next_deadline_ms()
+    assert machine.next_wall_ms() == model.next_wall_ms()
+
+
+@pytest.mark.parametrize("number", WALKS)
+def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
+    """All outcomes, their order, all views and all deadlines are equal."""
+    walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
+    index = 0
+    for _ in range(ENTRIES):
+        index += walk.rng.choice((1, 1, 9))
+        made = walk.entry(machine.next_deadline_ms())
+        told = applied(machine, index, walk, made)
+        model.wall_ms = walk.wall_ms()
+        assert told == model.apply(index, walk.now_ms, made)
+        look_the_same(machine, model)
+        walk.read(told)
+
+
+@pytest.mark.usefixtures("low_limits")
+@pytest.mark.parametrize("number", range(scaled(5)))
+def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
+    """Also when the machine is loaded from a snapshot after every entry."""
+    walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
+    for index in range(1, ENTRIES + 1):
+        made = walk.entry(machine.next_deadline_ms())
+        told = applied(machine, index, walk, made)
+        model.wall_ms = walk.wall_ms()
+        assert told == model.apply(index, walk.now_ms, made)
+        walk.read(told)
+        machine = reloaded(machine)
+        look_the_same(machine, model)
+
+
+@pytest.mark.parametrize("number", range(scaled(5)))
+def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
+    """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
+    moves = set(walk.rng.sample(range(ENTRIES), 6))
+    for index in range(1, ENTRIES + 1):
+        made = walk.entry(steady.next_deadline_ms())
+        told = applied(steady, index, walk, made)
+        assert applied(moved, index, walk, made) == told
+        assert moved.digest == steady.digest
+        assert moved.next_deadline_ms() == steady.next_deadline_ms()
+        assert moved.next_wall_ms() == steady.next_wall_ms()
+        walk.read(told)
+        if index in moves:
+            moved = reloaded(moved)
+    assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
+
+
+def _least_ms(command: PutJob | ReleaseJob) -> int:
+    """Return the minimum delay of a job, independent of wall clocks."""
+    return 0 if command.at_ms is not None or command.counts_downtime else command.delay_ms
+
+
+class Invariants:
+    """Invariants of jobs, checked from commands and outcomes only."""
+
+    def __init__(self) -> None:
+        self.live: dict[int, int] = {}
+        self.cancelled: set[int] = set()
+        self.newest = 0
+
+    def look(
+        self, machine: Machine, asked: dict[int, Command], told: list[tuple[int, Outcome]]
+    ) -> None:
+        """Check one entry, after it was applied."""
+        now_ms, purged = machine.now_ms, 0
+        for seq, outcome in told:
+            command = asked[seq]
+            if isinstance(outcome, JobPut):
+                assert isinstance(command, PutJob)
+                assert outcome.job not in self.live, "an id was given twice"
+                self.live[outcome.job] = now_ms + _least_ms(command)
+            elif isinstance(outcome, Cancelled) and outcome.cancelled:
+                assert outcome.job is not None
+                assert outcome.job not in self.cancelled, "a job was cancelled twice"
+                self.cancelled.add(outcome.job)
+                del self.live[outcome.job]
+            elif isinstance(outcome, JobDeleted):
+                del self.live[outcome.job]
+            elif isinstance(outcome, TubePurged):
+                purged += outcome.purged
+            for one in reservations(outcome):
+                assert one.job not in self.cancelled, "a cancelled job was reserved"
+                assert one.job in self.live
+                assert one.token > self.newest, "a token that is not the newest"
+                self.newest = max(self.newest, one.token)
+                if isinstance(command, ReserveJobs):
+                    assert now_ms >= self.live[one.job], "a job was given out early"
+                # A job that was reserved during its delay is ready when the reservation ends.
+                self.live[one.job] = 0
+            if isinstance(command, (ReleaseJob, KickJob)) and hasattr(outcome, "state"):
+                delay_ms = _least_ms(command) if isinstance(command, ReleaseJob) else 0
+                if outcome.state == "delayed":
+                    self.live[command.job] = now_ms + delay_ms
+            if type(outcome).__name__ in {"JobKicked", "TubeKicked"}:
+                # A kick ends the delay.
+                self.live = dict.fromkeys(self.live, 0)
+        # Every job that was put, and not deleted or cancelled, is in exactly one state.
+        found = [
+            info.job
+            for tube in listed(machine.jobs.views, now_ms)
+            for state in STATES
+            for info in machine.jobs.views.jobs(tube.tube, state, now_ms, limit=1000)
+        ]
+        assert len(found) == len(self.live) - purged
+        self.live = {job: self.live[job] for job in sorted(found)}
+        for tube in listed(machine.jobs.views, now_ms):
+            is_idle = tube.waiting and tube.ready and not tube.paused_for_ms
+            assert not is_idle, "somebody waits for a job that is there"
+
+
+@pytest.mark.parametrize("number", WALKS)
+def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
+    """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
+    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(), Invariants()
+    asked: dict[int, Command] = {}
+    for index in range(1, ENTRIES + 1):
+        made = walk.entry(machine.next_deadline_ms())
+        asked |= dict(made)
+        told = applied(machine, index, walk, made)
+        invariants.look(machine, asked, told)
+        walk.read(told)
+
+
+def test_the_walks_cover_every_outcome() -> None:
+    """All types of outcomes occur in the walks."""
+    met: set[str] = set()
+    for number in WALKS:
+        walk, machine = Walk(walk_rng(0, number)), Machine()
+        for index in range(1, ENTRIES + 1):
+            made = walk.entry(machine.next_deadline_ms())
+            told = applied(machine, index, walk, made)
+            met.update(type(outcome).__name__ for _, outcome in told)
+            walk.read(told)
+    assert met >= {
+        "Cancelled",
+        "DuplicateKey",
+        "JobDeleted",
+        "JobKicked",
+        "JobMoved",
+        "JobNotFound",
+        "JobPut",
+        "JobReserved",
+        "NotReserved",
+        "OneReserved",
+        "Queued",
+        "Reserved",
+        "StaleToken",
+        "Touched",
+        "TubeKicked",
+        "TubePaused",
+        "TubePurged",
+        "TubesKept",
+    }

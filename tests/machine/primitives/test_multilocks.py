@@ -1,0 +1,409 @@
+"""Several locks in one step: all or none, with the same order in all queues."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.locks import (
+    AcquireLock,
+    AcquireLocks,
+    GrantedLock,
+    LockGranted,
+    LockHeld,
+    LockReleased,
+    LocksGranted,
+    LocksHeld,
+    LocksReleased,
+    ReleaseLock,
+    ReleaseLocks,
+)
+from coterie.api.schema.base import (
+    Abandon,
+    NotHolder,
+    Outcome,
+    Queued,
+    QueueFull,
+    SessionExpired,
+    SessionNotFound,
+    StaleToken,
+    Withdrawn,
+)
+from coterie.api.sessions import CloseSession, SessionWait
+from coterie.machine.kernel.primitive import Blocker
+from coterie.machine.machine import Machine
+from coterie.wire import cbor, commands, snapshot
+from coterie.wire.cbor import WireError
+from tests.machine.drive import Drive
+from tests.machine.snapshots import encoded_state
+
+
+def both(*names: str, shared: bool = False) -> tuple[tuple[str, bool], ...]:
+    """Return (name, shared) for each lock."""
+    return tuple((name, shared) for name in names)
+
+
+def held(drive: Drive, name: str) -> list[str]:
+    """Return the sessions that hold a lock."""
+    return [one.session for one in drive.machine.locks.view(name, 0).holders]
+
+
+def granted(session: str, *locks: tuple[str, int, bool]) -> LocksGranted:
+    """Return the outcome for these locks: (name, token, shared)."""
+    return LocksGranted(tuple(GrantedLock(*lock) for lock in locks), session)
+
+
+def lined(drive: Drive, name: str) -> list[str]:
+    """Return the sessions in its queue."""
+    return [one.session for one in drive.machine.locks.view(name, 0).waiters]
+
+
+def test_free_locks_are_given_all_at_once_each_under_a_token_of_its_own() -> None:
+    """The outcome lists them by name, whatever the order of the request."""
+    drive = Drive()
+    (ann,) = drive.open(1000)
+    outcome = drive.one(AcquireLocks(ann, (("b", True), ("a", False))))
+    assert outcome == granted(ann, ("a", 2, False), ("b", 3, True))
+
+
+def test_none_is_given_where_one_is_held() -> None:
+    """The refusal has the first unavailable lock, and the names of all."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.ask(AcquireLock(ann, "b"), AcquireLock(ann, "c"))
+    outcome = drive.one(AcquireLocks(bob, both("a", "b", "c")), now_ms=5)
+    assert outcome == LocksHeld(LockHeld("b", ann, 5, 3, 0, 1), ("b", "c"))
+    assert held(drive, "a") == []
+    assert len(drive.machine.locks) == 2
+
+
+def test_a_name_that_comes_twice_is_wanted_in_its_stronger_mode() -> None:
+    """Exclusive mode is stronger than shared mode."""
+    drive = Drive()
+    (ann,) = drive.open(1000)
+    outcome = drive.one(AcquireLocks(ann, (("a", True), ("a", False))))
+    assert outcome == granted(ann, ("a", 2, False))
+
+
+def test_a_waiter_holds_nothing_and_is_not_overtaken() -> None:
+    """While `b` is held, `a` remains free, but later requests do not get it."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLock(ann, "b"))
+    assert drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500)) == Queued("a", 1)
+    assert held(drive, "a") == []
+    assert drive.one(AcquireLock(cid, "a")) == LockHeld("a", None, 0, None, 1, 2)
+    assert drive.one(AcquireLock(cid, "a", wait_ms=500)) == Queued("a", 2)
+    outcomes = drive.ask(ReleaseLock(ann, "b", 4))
+    assert outcomes == [LockReleased("b"), granted(bob, ("a", 6, False), ("b", 7, False))]
+    assert drive.ask(ReleaseLocks(bob, (("b", 7), ("a", 6)))) == [
+        LocksReleased(("a", "b")),
+        LockGranted("a", cid, 8, False),
+    ]
+
+
+def test_a_smaller_priority_overtakes_a_waiter_for_several_locks() -> None:
+    """Waiters are ordered by (priority, arrival) in every queue."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLock(ann, "b"))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    assert isinstance(drive.one(AcquireLock(cid, "a", priority=-1)), LockGranted)
+
+
+def test_requests_in_opposite_orders_do_not_deadlock() -> None:
+    """Deadlocks are impossible, because waiters hold none of the locks."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLocks(ann, both("a", "b")))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    drive.one(AcquireLocks(cid, both("b", "a"), wait_ms=500))
+    (_, first) = drive.ask(CloseSession(ann))
+    assert isinstance(first, LocksGranted)
+    assert first.session == bob
+    (_, second) = drive.ask(CloseSession(bob))
+    assert isinstance(second, LocksGranted)
+    assert second.session == cid
+
+
+def test_locks_held_already_count_as_granted() -> None:
+    """They keep their tokens, and their mode may be the stronger one."""
+    drive = Drive()
+    (ann,) = drive.open(1000)
+    drive.one(AcquireLock(ann, "b"))
+    outcome = drive.one(AcquireLocks(ann, (("a", False), ("b", True))))
+    assert outcome == granted(ann, ("a", 3, False), ("b", 2, False))
+
+
+def test_a_lock_released_during_the_wait_is_requested_again() -> None:
+    """The request remains in the queue of a lock that the session held, and waits for it again."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.ask(AcquireLock(ann, "a"), AcquireLock(bob, "b"))
+    drive.one(AcquireLocks(ann, both("a", "b"), wait_ms=500))
+    drive.one(AcquireLock(cid, "a", wait_ms=500))
+    assert drive.ask(ReleaseLock(ann, "a", 4)) == [LockReleased("a")]
+    (_, outcome) = drive.ask(ReleaseLock(bob, "b", 5))
+    assert isinstance(outcome, LocksGranted)
+    assert [lock.name for lock in outcome.locks] == ["a", "b"]
+
+
+def test_a_sharer_that_wants_one_alone_among_several_gets_it_only_at_once() -> None:
+    """Two upgrades would wait for each other forever."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLock(ann, "a", shared=True))
+    outcome = drive.one(AcquireLocks(ann, both("a", "b")))
+    assert outcome == granted(ann, ("a", 4, False), ("b", 5, False))
+    drive.one(ReleaseLocks(ann, (("a", 4), ("b", 5))))
+    drive.ask(AcquireLock(ann, "a", shared=True), AcquireLock(bob, "a", shared=True))
+    assert isinstance(drive.one(AcquireLocks(ann, both("a", "b"), wait_ms=500)), LocksHeld)
+
+
+def test_sharers_of_several_go_together() -> None:
+    """Locks in shared mode are compatible."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLocks(ann, both("a", "b", shared=True)))
+    assert isinstance(drive.one(AcquireLocks(bob, both("b", "a", shared=True))), LocksGranted)
+    assert held(drive, "a") == [ann, bob]
+
+
+def test_a_lock_granted_by_another_request_unblocks_the_rest() -> None:
+    """Another session is ahead in the queue, but the request is complete."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLock(ann, "a"))
+    drive.one(AcquireLock(bob, "a", wait_ms=900))
+    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=900))
+    drive.one(AcquireLock(cid, "a", priority=-1, wait_ms=900))
+    outcomes = drive.ask(ReleaseLock(ann, "a", 4))
+    assert outcomes == [
+        LockReleased("a"),
+        LockGranted("a", cid, 6, False),
+        granted(cid, ("a", 6, False), ("b", 7, False)),
+    ]
+    assert lined(drive, "a") == [bob]
+
+
+def test_places_that_are_served_together_are_in_order_of_arrival_after_a_load_too() -> None:
+    """The names do not matter; otherwise tokens could differ between nodes."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.ask(AcquireLock(ann, "m"), AcquireLock(bob, "m", wait_ms=900))
+    drive.ask(AcquireLocks(cid, both("m", "z"), wait_ms=900))
+    drive.ask(AcquireLocks(cid, both("a", "m"), wait_ms=900))
+    drive.ask(AcquireLock(cid, "m", priority=-1, wait_ms=900))
+    for one in (Drive(Machine.load(drive.machine.dump())), drive):
+        one.seqs = dict(drive.seqs)
+        assert one.ask(ReleaseLock(ann, "m", 4)) == [
+            LockReleased("m"),
+            LockGranted("m", cid, 6, False),
+            granted(cid, ("m", 6, False), ("z", 7, False)),
+            granted(cid, ("a", 8, False), ("m", 6, False)),
+        ]
+
+
+def test_a_grant_of_several_locks_also_serves_a_wait_for_one() -> None:
+    """Both waits get the same token."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLock(ann, "a"))
+    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=900))
+    drive.one(AcquireLock(bob, "a", wait_ms=900))
+    drive.one(AcquireLock(cid, "a", wait_ms=900))
+    outcomes = drive.ask(ReleaseLock(ann, "a", 4))
+    assert outcomes == [
+        LockReleased("a"),
+        granted(cid, ("a", 6, False), ("b", 7, False)),
+        LockGranted("a", cid, 6, False),
+    ]
+    assert lined(drive, "a") == [bob]
+
+
+def test_the_same_question_asked_again_shares_the_place() -> None:
+    """Both get the grant; a different set of locks is a separate queue entry."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLock(ann, "a"))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    drive.one(AcquireLocks(bob, both("b", "a"), wait_ms=900))
+    drive.one(AcquireLocks(bob, both("a", "c"), wait_ms=900))
+    assert lined(drive, "a") == [bob, bob]
+    outcomes = drive.ask(ReleaseLock(ann, "a", 3))
+    assert [type(outcome) for outcome in outcomes] == [LockReleased] + 3 * [LocksGranted]
+
+
+def test_a_wait_that_times_out_reports_its_blockers() -> None:
+    """Later waiters are granted then."""
+    drive = Drive()
+    ann, bob, cid = drive.open(9000, 9000, 9000)
+    drive.one(AcquireLock(ann, "b"))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    drive.one(AcquireLock(cid, "a", wait_ms=900))
+    assert drive.at(500) == [
+        LocksHeld(LockHeld("b", ann, 500, 4, 0, 1), ("b",)),
+        LockGranted("a", cid, 5, False),
+    ]
+
+
+def test_a_place_ends_with_its_session_and_with_its_request() -> None:
+    """The entry leaves every queue."""
+    drive = Drive()
+    ann, bob, cid = drive.open(9000, 100, 9000)
+    drive.one(AcquireLock(ann, "b"))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    assert drive.at(100) == [SessionExpired(bob)]
+    assert lined(drive, "b") == []
+    assert len(drive.machine.locks) == 1
+    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=500), node="n2")
+    drive.one(Abandon(1), node="n2")
+    assert drive.resolved(node="n2", seq=1) == Withdrawn()
+    assert lined(drive, "b") == lined(drive, "a") == []
+    assert len(drive.machine.locks) == 1
+
+
+def test_a_waiter_that_is_due_at_the_same_time_gets_nothing() -> None:
+    """The sessions of the holder and of the first waiter end together, so the next one is granted."""
+    drive = Drive()
+    ann, bob, cid = drive.open(100, 100, 9000)
+    drive.one(AcquireLocks(ann, both("a", "b")))
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
+    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=500))
+    outcomes = drive.at(100)
+    assert outcomes[0] == SessionExpired(bob)
+    assert isinstance(outcomes[1], LocksGranted)
+    assert outcomes[1].session == cid
+
+
+def test_a_session_shows_every_lock_it_waits_for_with_its_position_there() -> None:
+    """The outcome of the request has the last of these positions."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLocks(ann, both("a", "b")))
+    drive.one(AcquireLock(bob, "b", wait_ms=500))
+    assert drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=500)) == Queued("a", 2)
+    info = drive.machine.sessions.view(cid, 0)
+    assert info is not None
+    assert info.waits == [SessionWait("lock", "a", 1), SessionWait("lock", "b", 2)]
+
+
+def test_all_locks_are_released_or_none() -> None:
+    """If one token is wrong, no lock is released."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLocks(ann, both("a", "b")))
+    assert drive.one(ReleaseLocks(ann, (("a", 3), ("b", 3)))) == StaleToken("b", 3, 4)
+    assert drive.one(ReleaseLocks(ann, (("a", 3), ("c", 4)))) == NotHolder("c", ann)
+    assert drive.one(ReleaseLocks(bob, (("a", 3),))) == NotHolder("a", bob)
+    assert drive.one(ReleaseLocks("9-no", (("a", 3),))) == SessionNotFound("9-no")
+    assert held(drive, "a") == held(drive, "b") == [ann]
+    assert drive.one(ReleaseLocks(ann, (("a", 3), ("b", 4)))) == LocksReleased(("a", "b"))
+    assert len(drive.machine.locks) == 0
+
+
+def test_without_a_session_nothing_is_given() -> None:
+    """They are refused, as with other commands."""
+    drive = Drive()
+    assert drive.one(AcquireLocks("9-no", both("a"))) == SessionNotFound("9-no")
+
+
+@pytest.mark.parametrize(
+    ("limit", "most", "what"),
+    [
+        ("LOCKS_MAX", 2, "locks"),
+        ("OWNED_PER_SESSION_MAX", 1, "things of a session"),
+        ("MULTI_WAITS_PER_SESSION_MAX", 0, "waits for several locks of a session"),
+        ("WAITERS_PER_LOCK_MAX", 0, "waiters of a lock"),
+        ("PARKED_MAX", 0, "parked requests"),
+    ],
+)
+def test_limits_are_reported(
+    limit: str, most: int, what: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A refused request changes nothing."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLock(ann, "a"))
+    monkeypatch.setattr(limits, limit, most)
+    wanted = both("a", "b", "c") if limit == "LOCKS_MAX" else both("a", "b")
+    assert drive.one(AcquireLocks(bob, wanted, wait_ms=500)) == QueueFull(what, most)
+    assert len(drive.machine.locks) == 1
+
+
+def test_blockers_are_reported_for_each_lock() -> None:
+    """Holders are first, then waiters ahead; the session itself is not included."""
+    drive = Drive()
+    ann, bob, cid = drive.open(1000, 1000, 1000)
+    drive.one(AcquireLock(ann, "b"), now_ms=1)
+    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500), now_ms=2)
+    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=500), now_ms=3)
+    session = drive.machine.sessions.get(cid)
+    assert session is not None
+    assert session.places is not None
+    (place,) = session.places.values()
+    locks = drive.machine.locks
+    assert list(locks.blockers("a", cid, place)) == [Blocker(bob, None, 2, 1)]
+    assert list(locks.blockers("b", cid, place)) == [
+        Blocker(ann, 4, 1, None),
+        Blocker(bob, None, 2, 1),
+    ]
+    assert list(locks.blockers("b", bob, None)) == [
+        Blocker(ann, 4, 1, None),
+        Blocker(cid, None, 3, 2),
+    ]
+
+
+def waiting() -> Drive:
+    """Return a machine in which a session waits for two locks, of which one is held."""
+    drive = Drive()
+    ann, bob = drive.open(1000, 1000)
+    drive.one(AcquireLock(ann, "b"))
+    drive.one(AcquireLocks(bob, (("a", True), ("b", False)), wait_ms=500))
+    return drive
+
+
+def test_a_machine_from_a_snapshot_has_the_places() -> None:
+    """Its rows are equal, and the waiter is granted the locks later."""
+    steady = waiting()
+    rows = list(steady.machine.dump())
+    moved = Drive(Machine.load(snapshot.decode(snapshot.encode(rows))))
+    moved.seqs = dict(steady.seqs)
+    assert encoded_state(moved.machine) == list(map(cbor.encode, rows))
+    outcomes: list[list[Outcome]] = [
+        drive.ask(ReleaseLock("1-s", "b", 3)) for drive in (steady, moved)
+    ]
+    assert outcomes[0] == outcomes[1]
+    assert isinstance(outcomes[0][1], LocksGranted)
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "said"),
+    [
+        (0, "9-no", "9-no"),
+        (1, ["b", "a"], "not in order of name"),
+        (1, ["b"], "no locks or modes"),
+        (1, ["a", "c"], "could have been granted"),
+        (4, 9, "too large"),
+    ],
+)
+def test_a_snapshot_that_contradicts_itself_is_refused(field: int, value: Any, said: str) -> None:
+    """A node does not start with an impossible state."""
+    rows = list(waiting().machine.dump())
+    (row,) = (row for row in rows if row[0] == "lock multis")
+    row[1][0][field] = value
+    with pytest.raises(ValueError, match=said):
+        Machine.load(rows)
+
+
+def test_names_inside_are_bounded_as_all_names_are() -> None:
+    """They have no control characters, and a maximum number of bytes."""
+    for name in ("a\n", "ä" * 101, ""):
+        with pytest.raises(WireError):
+            commands.decode(commands.encode(AcquireLocks("1-s", ((name, False),))))
+        with pytest.raises(WireError):
+            commands.decode(commands.encode(ReleaseLocks("1-s", ((name, 1),))))
+    command = AcquireLocks("1-s", (("ä" * 100, False),), 3, 4)
+    assert commands.decode(commands.encode(command)) == command

@@ -1,0 +1,183 @@
+"""Schedules when clocks are wrong, and when they are changed or paused at a critical moment."""
+
+from __future__ import annotations
+
+import pytest
+
+from coterie.api.tasks import (
+    BUFFER,
+    SKIP,
+    FinishTasks,
+    PauseTask,
+    RunTask,
+    SlotSet,
+    SlotVoid,
+    TaskRan,
+)
+from coterie.node import schedules
+from tests.machine.primitives.test_tasks import WallDrive, every, scheduled
+
+NOW = 1_767_225_600_000
+HOUR = 3_600_000
+YEAR = 366 * 24 * HOUR
+
+
+class Cluster(WallDrive):
+    """A machine whose next slots are computed as on a leader, by its wall clock."""
+
+    def pass_time(self, wall_ms: int, seconds: int = 1) -> None:
+        """The wall clock goes on from here; task a is finished as soon as it can be."""
+        for second in range(seconds):
+            self.wall_ms = wall_ms + second * 1_000
+            self.at(self.machine.now_ms + 1_000)
+            for wanted in self.machine.tasks.wanting():
+                self.one(schedules.answer(wanted, self.wall_ms))
+            self.at(self.machine.now_ms)
+            self.one(FinishTasks(None, "p", (("a", None),)))
+
+
+def minutely(wall_ms: int = NOW) -> Cluster:
+    """Schedule task a for every minute, and let some minutes pass."""
+    cluster = Cluster()
+    cluster.wall_ms = wall_ms
+    cluster.one(every(SKIP, 60_000, every_ms=60_000))
+    cluster.pass_time(wall_ms, 150)
+    assert cluster.task().fired == 2
+    return cluster
+
+
+class TestWrongClocks:
+    @pytest.mark.parametrize("ahead_ms", [2 * 60_000, HOUR, YEAR])
+    def test_a_clock_that_is_briefly_ahead_loses_no_later_run(self, ahead_ms: int) -> None:
+        """Under the same leader or another one."""
+        cluster = minutely()
+        at_ms = cluster.wall_ms + 1_000
+        cluster.pass_time(at_ms + ahead_ms, 3)
+        fired = cluster.task().fired
+        cluster.pass_time(at_ms + 3_000, 10 * 60)
+        assert cluster.task().fired >= fired + 9
+
+    @pytest.mark.parametrize("behind_ms", [2 * 60_000, HOUR, YEAR])
+    def test_a_clock_that_is_set_back_runs_nothing_twice(self, behind_ms: int) -> None:
+        """Slots that ran before the clock was set back do not run again."""
+        cluster = minutely()
+        at_ms = cluster.wall_ms + 1_000
+        cluster.pass_time(at_ms - behind_ms, 3)
+        assert cluster.task().fired == 2
+        cluster.pass_time(at_ms + 3_000, 60)
+        assert cluster.task().fired == 3
+
+    def test_schedules_continue_after_a_late_correction_of_the_clock(self) -> None:
+        """It was an hour ahead all the time."""
+        cluster = minutely(NOW + HOUR)
+        cluster.pass_time(NOW + 3 * 60_000, 5 * 60)
+        assert cluster.task().fired >= 2 + 4
+
+    def test_a_small_step_back_runs_no_slot_twice(self) -> None:
+        """Clocks of two leaders may differ by that."""
+        cluster = minutely()
+        slot_ms = cluster.task().next_slot_ms
+        assert slot_ms is not None
+        cluster.pass_time(slot_ms)
+        assert cluster.task().fired == 3
+        cluster.pass_time(slot_ms - 30_000, 59)
+        assert cluster.task().fired == 3
+
+    def test_a_nightly_run_is_neither_lost_nor_repeated(self) -> None:
+        """An hour ahead, two hours before it is due; and an hour behind, just after it."""
+        cluster = Cluster()
+        cluster.wall_ms = NOW
+        cluster.one(every(SKIP, 24 * HOUR, every_ms=24 * HOUR))
+        cluster.pass_time(NOW + 1)
+        night_ms = NOW + 24 * HOUR
+        cluster.pass_time(night_ms - 2 * HOUR)
+        cluster.pass_time(night_ms - HOUR, 3)
+        cluster.pass_time(night_ms - 2 * HOUR + 4_000)
+        assert cluster.task().fired == 0
+        cluster.pass_time(night_ms)
+        assert cluster.task().fired == 1
+        cluster.pass_time(night_ms - HOUR, 3)
+        cluster.pass_time(night_ms + 4_000, 3)
+        assert cluster.task().fired == 1
+
+    def test_putting_or_resuming_it_does_not_keep_the_wrong_time(self) -> None:
+        """Regardless of the commands that were tried while the schedule was stopped."""
+        cluster = Cluster()
+        cluster.wall_ms = NOW + YEAR
+        cluster.one(every(every_ms=60_000))
+        cluster.pass_time(NOW + YEAR, 61)
+        cluster.one(PauseTask("p", "a", True))
+        cluster.wall_ms = NOW
+        cluster.ask(every(every_ms=30_000), PauseTask("p", "a", False))
+        (wanted,) = cluster.machine.tasks.wanting()
+        assert wanted.after_ms == NOW
+
+    def test_a_slot_from_a_wrong_clock_is_discarded_after_the_correction(self) -> None:
+        """The slot was computed by an earlier leader, or the clock was set back since."""
+        cluster = Cluster()
+        cluster.wall_ms = NOW
+        cluster.one(every(every_ms=60_000))
+        (wanted,) = cluster.machine.tasks.wanting()
+        assert cluster.one(schedules.answer(wanted, NOW + HOUR)) == SlotVoid()
+        (again,) = cluster.machine.tasks.wanting()
+        assert (again.after_ms, again.revision > wanted.revision) == (NOW, True)
+
+    def test_a_schedule_that_seemed_finished_continues(self) -> None:
+        """By the wrong clock, the schedule had no further slot."""
+        drive = WallDrive()
+        drive.wall_ms = NOW + YEAR
+        drive.one(every())
+        assert drive.slot(None) == SlotSet()
+        drive.wall(NOW)
+        assert (drive.task().state, len(drive.machine.tasks.wanting())) == ("scheduled", 1)
+
+
+class TestChangesAndPauses:
+    def test_another_schedule_during_the_jitter_loses_no_run(self) -> None:
+        """The slot had come, and only waited for its jitter."""
+        drive = WallDrive()
+        drive.wall_ms = 1_000
+        drive.one(every())
+        drive.slot(2_000, 500)
+        drive.wall(2_100)
+        drive.one(every(every_ms=7_000))
+        assert [run.slot_ms for run in drive.task().runs] == [2_000]
+        assert drive.machine.tasks.wanting()[0].after_ms == 2_100
+
+    def test_a_pause_during_the_jitter_loses_no_run(self) -> None:
+        """It is assigned when the schedule is resumed."""
+        drive = WallDrive()
+        (session,) = drive.open(10**6)
+        drive.wall_ms = 1_000
+        drive.one(every())
+        drive.slot(2_000, 500)
+        drive.wall(2_100)
+        drive.one(PauseTask("p", "a", True))
+        assert drive.ids(session) == []
+        drive.one(PauseTask("p", "a", False))
+        assert [task.slot_ms for task in drive.work(session).tasks] == [2_000]
+
+    def test_a_paused_task_hands_out_nothing_that_waits(self) -> None:
+        """It does when it is resumed."""
+        drive = scheduled()
+        (session,) = drive.open(10**6)
+        drive.wall(2_000)
+        drive.one(PauseTask("p", "a", True))
+        assert drive.ids(session) == []
+        drive.one(PauseTask("p", "a", False))
+        assert drive.ids(session) == ["a"]
+
+    def test_a_paused_task_withholds_released_runs_and_buffered_slots(self) -> None:
+        """Except for manual runs."""
+        drive = scheduled(BUFFER)
+        (session,) = drive.open(10**6)
+        drive.wall(2_000)
+        drive.slot(2_050)
+        held = drive.held(session)
+        drive.wall(2_050)
+        drive.ask(PauseTask("p", "a", True), FinishTasks(session, "p", held))
+        assert drive.ids(session) == []
+        assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
+        assert drive.ids(session) == ["a"]
+        drive.ask(FinishTasks(session, "p", drive.held(session)), PauseTask("p", "a", False))
+        assert [task.slot_ms for task in drive.work(session).tasks] == [2_050]

@@ -1,0 +1,534 @@
+"""Tickets in the state machine: issuing, claiming, the order of claims, and the end of sessions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.jobs import PutJob, Reserved, ReserveJobs
+from coterie.api.schema.base import (
+    Abandon,
+    Abandoned,
+    NotHolder,
+    Outcome,
+    Queued,
+    QueueFull,
+    SessionExpired,
+    SessionNotFound,
+    StaleToken,
+    Withdrawn,
+)
+from coterie.api.sessions import CloseSession, OpenSession, SessionClosed, SessionOpened
+from coterie.api.tasks import NewTask, PutTasks, Work, Worked
+from coterie.api.tickets import (
+    ClaimTicket,
+    ClaimWaiter,
+    IssueTicket,
+    NoTicketFree,
+    NotIssuer,
+    ReleaseTicket,
+    ResourceNotFound,
+    RevokeTicket,
+    TicketClaimed,
+    TicketIssued,
+    TicketNotFound,
+    TicketReleased,
+    TicketRevoked,
+)
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import Blocker
+from coterie.machine.machine import Machine
+from tests.machine.drive import Drive, listed
+from tests.machine.primitives.ticket_model import resource_view, ticket_view
+from tests.machine.snapshots import plain, reloaded
+
+
+def issue(session: str, ticket: str, data: bytes | None = None, **more: Any) -> IssueTicket:
+    """Return the command that issues a ticket of the resource "lab"."""
+    return IssueTicket(session, "lab", ticket, data, **more)
+
+
+def claim(session: str, ticket: str | None = None, **more: Any) -> ClaimTicket:
+    """Return the command that claims a ticket of the resource "lab"."""
+    return ClaimTicket(session, "lab", ticket=ticket, **more)
+
+
+def release(session: str, ticket: str, token: int | None) -> ReleaseTicket:
+    """Return the command that releases a ticket of the resource "lab"."""
+    return ReleaseTicket(session, "lab", ticket, token)
+
+
+def claimed(ticket: str, session: str, token: int, issuer: str) -> TicketClaimed:
+    """Return the outcome of claiming a ticket without data."""
+    return TicketClaimed("lab", ticket, session, token, issuer, None, False)
+
+
+def lab(*tickets: str) -> tuple[Drive, str, list[str]]:
+    """Return a machine with tickets of one issuer and four other sessions; the next token is 20."""
+    drive = Drive()
+    provider, *others = drive.open(*[10_000] * 5, now_ms=0)
+    drive.ask(*(issue(provider, ticket) for ticket in tickets))
+    while drive.machine.index < 19:
+        drive.at(0)
+    return drive, provider, others
+
+
+def heard(drive: Drive) -> list[tuple[str, str | None, int]]:
+    """Return the ticket events of the last entry as (what, session, token)."""
+    events: list[Event] = drive.machine.core.events
+    return [(e.what, e.session, e.token) for e in events if e.kind == "ticket"]
+
+
+class TestIssue:
+    def test_creates_the_ticket_and_the_resource(self) -> None:
+        """The ticket has its own token."""
+        drive, provider, _ = lab()
+        assert drive.one(issue(provider, "t", b"x", is_text=True)) == TicketIssued(
+            "lab", "t", provider, 20, True, None, None
+        )
+        drive.at(30)
+        assert drive.machine.tickets.view("lab", 30) == resource_view(
+            "lab", [ticket_view("t", provider, 20, 30, b"x", True, None)]
+        )
+
+    def test_again_by_its_issuer_replaces_only_the_data(self) -> None:
+        """The token, the claim and the order stay."""
+        drive, provider, (a, *_) = lab("t", "u")
+        drive.ask(claim(a))
+        assert drive.one(issue(provider, "t", b"new")) == TicketIssued(
+            "lab", "t", provider, 6, False, None, a
+        )
+        assert heard(drive) == [("changed", provider, 6)]
+        assert drive.one(claim(a)) == TicketClaimed("lab", "t", a, 20, provider, b"new", False)
+        drive.ask(issue(provider, "t", b"new"))
+        assert heard(drive) == []
+        info = drive.machine.tickets.view("lab", 0)
+        assert info is not None
+        assert [ticket.ticket for ticket in info.tickets] == ["t", "u"]
+
+    def test_by_another_session_takes_it_over(self) -> None:
+        """It has a new token, and the claim stays even if the first issuer ends."""
+        drive, provider, (a, b, *_) = lab("t")
+        drive.ask(claim(a))
+        assert drive.one(issue(b, "t")) == TicketIssued("lab", "t", b, 21, False, provider, a)
+        assert heard(drive) == [("lost", provider, 6), ("issued", b, 21)]
+        drive.ask(CloseSession(provider))
+        assert heard(drive) == []
+        assert drive.machine.tickets.check("lab", "t", 20) == (True, 20)
+
+    def test_returns_to_the_previous_issuer(self) -> None:
+        """With its data, when the new issuer ends, but not if that one revokes it."""
+        drive, provider, (a, b, *_) = lab()
+        drive.ask(issue(provider, "t", b"old"), issue(a, "t", b"new"), claim(b))
+        drive.ask(CloseSession(a))
+        assert [what for what, *_ in heard(drive)] == ["lost", "returned"]
+        info = drive.machine.tickets.ticket("lab", "t", 0)
+        assert info is not None
+        assert (info.issuer, info.data) == (provider, b"old")
+        drive.ask(issue(a := drive.open(10_000)[0], "t"), RevokeTicket(a, "lab", "t"))
+        assert drive.machine.tickets.view("lab", 0) is None
+
+    @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+    def test_returns_to_the_last_issuer_that_exists(self, order: tuple[int, int]) -> None:
+        """In whatever order the others ended."""
+        drive, provider, (a, b, *_) = lab()
+        drive.ask(issue(provider, "t", b"0"), issue(a, "t", b"1"), issue(b, "t", b"2"))
+        for each in order:
+            drive.ask(CloseSession([provider, a, b][each]))
+        info = drive.machine.tickets.ticket("lab", "t", 0)
+        assert info is not None
+        assert (info.issuer, info.data) == (provider, b"0")
+
+    def test_of_an_orphaned_ticket_by_a_previous_issuer(self) -> None:
+        """The state can be saved and loaded."""
+        drive, provider, _ = lab()
+        swept = drive.one(OpenSession("s", 10_000, sweep_ms=100))
+        assert isinstance(swept, SessionOpened)
+        drive.ask(issue(provider, "t"), issue(swept.session, "t"), CloseSession(swept.session))
+        drive.ask(issue(provider, "t"))
+        reloaded(drive.machine)
+
+    def test_serves_a_waiting_claim(self) -> None:
+        """In the same entry; the resource did not have to exist."""
+        drive, provider, (a, b, *_) = lab()
+        assert drive.ask(claim(a, wait_ms=500), claim(b, wait_ms=500)) == [
+            Queued("lab", 1),
+            Queued("lab", 2),
+        ]
+        assert drive.ask(issue(provider, "t")) == [
+            TicketIssued("lab", "t", provider, 21, True, None, None),
+            claimed("t", a, 22, provider),
+        ]
+
+    def test_renews_the_session_only_for_clients_of_ticketd(self) -> None:
+        """With `refresh`."""
+        drive = Drive()
+        a, b = drive.open(100, 100, now_ms=0)
+        drive.ask(issue(a, "t"), issue(b, "u", refresh=True), now_ms=60)
+        drive.at(100)
+        assert drive.machine.sessions.get(a) is None
+        assert drive.machine.sessions.get(b) is not None
+
+    def test_data_that_is_not_utf8_is_returned_as_bytes(self) -> None:
+        """Even if the client called it text."""
+        drive, provider, (a, *_) = lab()
+        drive.ask(issue(provider, "t", b"\xff", is_text=True))
+        answer = drive.one(claim(a))
+        assert isinstance(answer, TicketClaimed)
+        assert (answer.data, answer.is_text) == (b"\xff", False)
+
+    def test_requires_a_session(self) -> None:
+        """An expired or unknown one is refused."""
+        drive, provider, _ = lab()
+        drive.ask(CloseSession(provider))
+        assert drive.one(issue(provider, "t")) == SessionExpired(provider)
+        assert drive.one(issue("ff-x", "t")) == SessionNotFound("ff-x")
+
+    def test_keeps_its_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Resources, tickets, bytes, objects of a session; existing tickets can be issued again."""
+        drive, provider, (a, *_) = lab("t")
+        monkeypatch.setattr(limits, "RESOURCES_MAX", 1)
+        assert drive.one(IssueTicket(provider, "x", "t")) == QueueFull("resources", 1)
+        monkeypatch.setattr(limits, "TICKETS_PER_RESOURCE_MAX", 1)
+        assert drive.one(issue(provider, "u")) == QueueFull("tickets of a resource", 1)
+        monkeypatch.setattr(limits, "TICKET_DATA_BYTES_TOTAL_MAX", 3)
+        assert drive.one(issue(provider, "t", b"xxxx")) == QueueFull("bytes of ticket data", 3)
+        assert isinstance(drive.one(issue(provider, "t", b"xxx")), TicketIssued)
+        assert isinstance(drive.one(issue(provider, "t", b"xx")), TicketIssued)
+        assert drive.machine.counts().ticket_bytes == 2
+        monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 0)
+        assert drive.one(issue(a, "t")) == QueueFull("things of a session", 0)
+        assert isinstance(drive.one(issue(provider, "t")), TicketIssued)
+
+
+class TestRevoke:
+    def test_also_ends_the_claim(self) -> None:
+        """Both sessions lose it, and the resource ends with its last ticket."""
+        drive, provider, (a, *_) = lab("t")
+        drive.ask(claim(a))
+        revoke = RevokeTicket(provider, "lab", "t")
+        assert drive.one(revoke) == TicketRevoked("lab", "t", a)
+        assert heard(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
+        assert drive.one(revoke) == ResourceNotFound("lab")
+        assert drive.machine.tickets.view("lab", 0) is None
+        info = drive.machine.sessions.view(a, 0)
+        assert info is not None
+        assert info.holds == []
+
+    def test_is_only_for_the_issuer(self) -> None:
+        """Except for clients of ticketd."""
+        drive, provider, (a, *_) = lab("t", "u")
+        assert drive.one(RevokeTicket(a, "lab", "t")) == NotIssuer("lab", "t", a, provider)
+        assert drive.one(RevokeTicket(a, "lab", "z")) == TicketNotFound("lab", "z")
+        assert drive.one(RevokeTicket("ff-x", "lab", "t")) == SessionNotFound("ff-x")
+        revoked = drive.one(RevokeTicket(a, "lab", "t", anybody=True))
+        assert revoked == TicketRevoked("lab", "t", None)
+
+
+class TestClaim:
+    def test_grants_the_free_ticket_that_was_issued_first(self) -> None:
+        """A released ticket keeps its place in that order."""
+        drive, provider, (a, b, c, _) = lab("z", "y", "x")
+        assert drive.ask(claim(a), claim(b)) == [
+            claimed("z", a, 20, provider),
+            claimed("y", b, 21, provider),
+        ]
+        drive.ask(release(a, "z", 20))
+        assert drive.one(claim(c)) == claimed("z", c, 22, provider)
+
+    def test_again_returns_the_same_ticket(self) -> None:
+        """The one held longest, unless the claim asks for `another`."""
+        drive, provider, (a, *_) = lab("t", "u")
+        first = drive.one(claim(a))
+        assert drive.one(claim(a, wait_ms=500)) == first
+        assert drive.one(claim(a, another=True)) == claimed("u", a, 22, provider)
+        assert drive.one(claim(a)) == first
+        assert drive.one(claim(a, "u")) == claimed("u", a, 22, provider)
+        assert isinstance(drive.one(claim(a, another=True)), NoTicketFree)
+
+    def test_of_a_certain_ticket(self) -> None:
+        """The ticket does not have to exist yet."""
+        drive, provider, (a, b, c, _) = lab("t", "u")
+        assert drive.one(claim(a, "u")) == claimed("u", a, 20, provider)
+        assert drive.one(claim(b, "u")) == NoTicketFree("lab", "u", 2, 1, a, 0, 20, 0, 1)
+        assert drive.one(claim(b, "v")) == NoTicketFree("lab", "v", 2, 1, None, 0, None, 0, 1)
+        assert drive.one(claim(c, "v", wait_ms=500)) == Queued("lab", 1)
+        assert drive.ask(issue(provider, "v"))[1:] == [claimed("v", c, 25, provider)]
+
+    def test_is_refused_with_the_reason_if_none_is_free(self) -> None:
+        """The number of tickets, the oldest claim, and the position."""
+        drive, _, (a, b, c, d) = lab("t", "u")
+        drive.ask(claim(a), claim(b), now_ms=10)
+        drive.ask(claim(c, wait_ms=500), now_ms=20)
+        refusal = NoTicketFree("lab", None, 2, 2, a, 40, 20, 1, 2)
+        assert drive.one(claim(d), now_ms=50) == refusal
+        assert drive.one(claim(d, "u")) == NoTicketFree("lab", "u", 2, 2, b, 40, 21, 1, 2)
+        nothing = NoTicketFree("attic", None, 0, 0, None, 0, None, 0, 1)
+        assert drive.one(ClaimTicket(d, "attic")) == nothing
+
+    def test_waiters_are_served_in_order_of_arrival(self) -> None:
+        """A ticket goes to the first claim that it can serve."""
+        drive, provider, (a, b, c, d) = lab("t", "u")
+        drive.ask(claim(a), claim(a, another=True))
+        assert drive.ask(
+            claim(b, "u", wait_ms=500), claim(c, wait_ms=500), claim(d, "t", wait_ms=500)
+        ) == [Queued("lab", 1), Queued("lab", 2), Queued("lab", 2)]
+        assert drive.ask(release(a, "t", 20)) == [
+            TicketReleased("lab", "t"),
+            claimed("t", c, 22, provider),
+        ]
+        assert drive.ask(release(a, "u", 21)) == [
+            TicketReleased("lab", "u"),
+            claimed("u", b, 23, provider),
+        ]
+        assert drive.ask(release(c, "t", 22))[1:] == [claimed("t", d, 24, provider)]
+
+    def test_a_repeated_claim_keeps_its_position(self) -> None:
+        """Both requests get the same ticket; `another` has its own position."""
+        drive, provider, (a, b, *_) = lab("t")
+        drive.ask(claim(a))
+        assert drive.ask(
+            claim(b, wait_ms=500), claim(b, wait_ms=900), claim(b, wait_ms=900, another=True)
+        ) == [Queued("lab", 1), Queued("lab", 1), Queued("lab", 2)]
+        assert drive.one(claim(b)) == NoTicketFree("lab", None, 1, 1, a, 0, 20, 1, 1)
+        grant = claimed("t", b, 23, provider)
+        assert drive.ask(release(a, "t", 20))[1:] == [grant, grant]
+        assert drive.ask(issue(provider, "u"))[1:] == [claimed("u", b, 25, provider)]
+
+    def test_a_wait_that_times_out_returns_the_reason(self) -> None:
+        """A resource without tickets ends with its last waiter."""
+        drive, _, (a, b, *_) = lab("t")
+        drive.ask(claim(a), claim(b, wait_ms=50), ClaimTicket(b, "attic", wait_ms=50), now_ms=10)
+        assert drive.machine.counts().resources == 2
+        assert drive.at(60) == [
+            NoTicketFree("lab", None, 1, 1, a, 50, 20, 0, 1),
+            NoTicketFree("attic", None, 0, 0, None, 0, None, 0, 1),
+        ]
+        assert drive.machine.counts().resources == 1
+
+    def test_a_disconnected_client_is_not_served(self) -> None:
+        """The next one is."""
+        drive, provider, (a, b, *_) = lab()
+        drive.ask(claim(a, wait_ms=500), claim(b, wait_ms=500))
+        assert drive.ask(Abandon(drive.seqs["n1", 1] - 1)) == [Withdrawn(), Abandoned()]
+        assert drive.ask(issue(provider, "t"))[1:] == [claimed("t", b, 23, provider)]
+
+    def test_keeps_its_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Things of a session, waiters, resources, parked requests."""
+        drive, _, (a, b, c, _) = lab("t")
+        drive.ask(claim(a), claim(b, wait_ms=500))
+        monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
+        assert drive.one(claim(a, another=True)) == QueueFull("things of a session", 1)
+        assert drive.one(ClaimTicket(b, "attic")) == QueueFull("things of a session", 1)
+        assert isinstance(drive.one(claim(b, wait_ms=10)), Queued)
+        monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
+        monkeypatch.setattr(limits, "WAITERS_PER_RESOURCE_MAX", 1)
+        assert drive.one(claim(c, wait_ms=10)) == QueueFull("waiters of a resource", 1)
+        monkeypatch.setattr(limits, "RESOURCES_MAX", 1)
+        attic = ClaimTicket(c, "attic", wait_ms=10)
+        assert drive.one(attic) == QueueFull("resources", 1)
+        monkeypatch.setattr(limits, "PARKED_MAX", 1)
+        assert drive.one(attic) == QueueFull("parked requests", 1)
+
+
+class TestRelease:
+    def test_is_conditional_on_the_token(self) -> None:
+        """Stale tokens, other sessions, and free or unknown tickets are refused."""
+        drive, _, (a, b, *_) = lab("t", "u")
+        drive.ask(claim(a), claim(b))
+        assert drive.one(release(a, "t", 19)) == StaleToken("lab/t", 19, 20, "ticket")
+        assert drive.one(release(b, "t", 20)) == NotHolder("lab/t", b, "ticket")
+        assert drive.one(release(b, "t", 19)) == StaleToken("lab/t", 19, 20, "ticket")
+        assert drive.one(release(a, "t", 20)) == TicketReleased("lab", "t")
+        assert drive.one(release(a, "t", 20)) == NotHolder("lab/t", a, "ticket")
+        assert drive.one(release(a, "z", 20)) == TicketNotFound("lab", "z")
+        assert drive.one(ReleaseTicket(a, "attic", "t", 20)) == ResourceNotFound("attic")
+        assert drive.one(release("ff-x", "t", 20)) == SessionNotFound("ff-x")
+
+    def test_the_token_is_optional(self) -> None:
+        """For clients of ticketd."""
+        drive, _, (a, b, *_) = lab("t")
+        drive.ask(claim(a))
+        assert drive.one(release(b, "t", None)) == NotHolder("lab/t", b, "ticket")
+        assert drive.one(release(a, "t", None)) == TicketReleased("lab", "t")
+
+
+class TestSessions:
+    def test_tickets_end_with_their_issuer(self) -> None:
+        """Their claimants lose them in the same step."""
+        drive, provider, (a, *_) = lab("t", "u")
+        drive.ask(claim(a))
+        assert drive.ask(CloseSession(provider)) == [SessionClosed(provider)]
+        assert heard(drive) == [("lost", provider, 6), ("revoked", a, 20), ("lost", provider, 7)]
+        assert dict(drive.machine.core.events[2].more) == {"ticket": "t", "by": provider}
+        assert len(drive.machine.tickets) == 0
+        assert drive.one(claim(a)) == NoTicketFree("lab", None, 0, 0, None, 0, None, 0, 1)
+
+    def test_claims_end_with_their_session(self) -> None:
+        """Waiting claims are served in the same step."""
+        drive, provider, (a, b, c, _) = lab("t", "u")
+        drive.ask(claim(a), claim(a, another=True), claim(b, wait_ms=500), claim(c, wait_ms=500))
+        assert drive.ask(CloseSession(a)) == [
+            SessionClosed(a),
+            claimed("t", b, 22, provider),
+            claimed("u", c, 23, provider),
+        ]
+
+    def test_a_session_can_claim_its_own_ticket(self) -> None:
+        """It loses both, whichever it had first."""
+        for first_claims in (False, True):
+            drive, provider, (a, *_) = lab("t")
+            steps = [claim(a), issue(a, "t")] if first_claims else [issue(a, "t"), claim(a)]
+            drive.ask(*steps)
+            drive.ask(CloseSession(a))
+            assert drive.machine.counts().ticket_claims == 0
+            info = drive.machine.sessions.view(provider, 0)
+            assert info is not None
+            assert [hold.part for hold in info.holds] == ["issued:t"]
+
+    def test_an_expiring_session_is_not_served(self) -> None:
+        """Nor does another session get its tickets."""
+        drive = Drive()
+        a, b, c = drive.open(100, 100, 1000, now_ms=0)
+        drive.ask(issue(c, "t"), claim(a), claim(b, wait_ms=500), claim(c, wait_ms=500))
+        told: list[Outcome] = drive.at(100)
+        assert told == [SessionExpired(b), claimed("t", c, 6, c)]
+
+
+class TestViews:
+    def test_shows_tickets_claims_and_waiters(self) -> None:
+        """In order of first issue, and of arrival."""
+        drive, provider, (a, b, *_) = lab("t", "s")
+        drive.ask(claim(a), claim(b), claim(a, "s", wait_ms=100), now_ms=10)
+        drive.ask(ClaimTicket(b, "lab", 50, "q"), now_ms=20)
+        assert drive.machine.tickets.view("lab", 30) == resource_view(
+            "lab",
+            [
+                ticket_view("t", provider, 6, 30, None, False, (a, 20, 20)),
+                ticket_view("s", provider, 7, 30, None, False, (b, 21, 20)),
+            ],
+            [ClaimWaiter(a, "s", 1, 20, 80), ClaimWaiter(b, "q", 1, 10, 40)],
+        )
+        assert drive.machine.tickets.ticket("lab", "z", 30) is None
+        assert drive.machine.tickets.ticket("attic", "t", 30) is None
+
+    def test_lists_by_prefix_in_order_of_name(self) -> None:
+        """The name in `after` does not have to exist."""
+        drive, provider, _ = lab()
+        drive.ask(*(IssueTicket(provider, name, "t") for name in ("b", "a/2", "a/1", "a/3")))
+
+        def names(**query: Any) -> list[str]:
+            return [info.name for info in listed(drive.machine.tickets, 0, **query)]
+
+        assert names() == ["a/1", "a/2", "a/3", "b"]
+        assert names(prefix="a/", limit=2) == ["a/1", "a/2"]
+        assert names(prefix="a/", after="a/15") == ["a/2", "a/3"]
+
+    def test_checks_a_token(self) -> None:
+        """A free or unknown ticket has none."""
+        drive, _, (a, *_) = lab("t")
+        check = drive.machine.tickets.check
+        assert check("lab", "t", 20) == (False, None)
+        drive.ask(claim(a))
+        assert (check("lab", "t", 20), check("lab", "t", 6)) == ((True, 20), (False, 20))
+        assert check("lab", "z", 20) == check("attic", "t", 20) == (False, None)
+
+    def test_blockers_are_holders_and_earlier_claims(self) -> None:
+        """For a certain ticket, only its holder and the claims that it could serve."""
+        drive, _, (a, b, c, d) = lab("t", "u")
+        drive.ask(claim(a), claim(b), now_ms=5)
+        drive.ask(claim(c, "t", wait_ms=500), claim(d, "u", wait_ms=500), now_ms=6)
+        tickets = drive.machine.tickets
+        place = next(p for p in tickets.places() if p.session == d)
+        assert list(tickets.blockers("lab", d, place)) == [Blocker(b, 21, 5, None)]
+        assert list(tickets.blockers("lab", "x", None)) == [
+            Blocker(a, 20, 5, None),
+            Blocker(b, 21, 5, None),
+            Blocker(c, None, 6, 1),
+            Blocker(d, None, 6, 2),
+        ]
+        assert list(tickets.blockers("attic", a, None)) == []
+
+
+def busy() -> Machine:
+    """Return a machine with tickets in every state."""
+    drive, provider, (a, b, c, _) = lab("t", "u", "v")
+    drive.ask(issue(a, "t", b"\xff"), issue(provider, "u", b"text", is_text=True))
+    drive.ask(IssueTicket(b, "attic", "free"), claim(b, "u"), claim(a), now_ms=10)
+    drive.ask(claim(c), claim(c, another=True, wait_ms=500), claim(a, "u", wait_ms=600))
+    drive.ask(IssueTicket(b, "pier", "free"), ClaimTicket(c, "pier", 800, "later"))
+    drive.ask(ClaimTicket(c, "cellar", wait_ms=700), key="k", fingerprint=b"f")
+    return drive.machine
+
+
+class TestSnapshots:
+    def test_a_loaded_machine_is_the_same(self) -> None:
+        """Rows, counts, views, and the records of sessions."""
+        machine = busy()
+        loaded = reloaded(machine)
+        assert loaded.counts() == machine.counts()
+        assert listed(loaded.tickets, 20) == listed(machine.tickets, 20)
+        assert loaded.sessions.list(20) == machine.sessions.list(20)
+
+    @pytest.mark.parametrize("is_text", [True, False, None])
+    def test_payloads_keep_their_type(self, is_text: bool | None) -> None:
+        """Text, bytes or JSON: for tickets, jobs and tasks."""
+        drive, provider, (session, *_) = lab()
+        drive.ask(
+            issue(provider, "t", b"{}", is_text=is_text),
+            PutJob("mail", b"{}", is_text),
+            PutTasks("pool", (NewTask("a", b"{}", is_text),)),
+        )
+        drive.machine = reloaded(drive.machine)
+        told = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
+        claimed, reserved, given = told
+        assert isinstance(claimed, TicketClaimed)
+        assert isinstance(reserved, Reserved)
+        assert isinstance(given, Worked)
+        kept = [claimed.is_text, reserved.jobs[0].is_text, given.tasks[0].is_text]
+        assert kept == [is_text] * 3
+
+    def test_large_data_is_split_into_small_rows(self) -> None:
+        """The size of a row in a snapshot is limited."""
+        drive, provider, _ = lab()
+        drive.ask(*(issue(provider, f"t{number}", b"x" * 65_536) for number in range(4)))
+        assert [len(row[1]) for row in drive.machine.dump() if row[0] == "tickets"] == [1] * 4
+
+    @pytest.mark.parametrize(
+        ("kind", "record", "column", "value"),
+        [
+            ("tickets", 0, 0, "zzz"),
+            ("tickets", 1, 1, "u"),
+            ("tickets", 1, 2, 0),
+            ("tickets", 1, 2, 99),
+            ("tickets", 2, 2, 6),
+            ("tickets", 0, 3, "9-nobody"),
+            ("tickets", 0, 4, 99),
+            ("tickets", 0, 7, True),
+            ("tickets", 1, 7, True),
+            ("ticket claims", 0, 0, "unknown"),
+            ("ticket claims", 0, 1, "unknown"),
+            ("ticket claims", 0, 1, "t"),
+            ("ticket claims", 0, 2, "9-nobody"),
+            ("ticket claims", 1, 3, 0),
+            ("ticket claims", 0, 3, 99),
+            ("ticket places", 0, 0, "zzz"),
+            ("ticket places", 0, 0, "attic"),
+            ("ticket places", 3, 2, "free"),
+            ("ticket places", 3, 2, None),
+            ("ticket places", 1, 1, "9-nobody"),
+            ("ticket places", 1, 4, 99),
+            ("ticket places", 2, 4, 1),
+        ],
+    )
+    def test_refuses_invalid_records(
+        self, kind: str, record: int, column: int, value: object
+    ) -> None:
+        """Every field is checked, alone and against the others."""
+        rows = plain(busy().dump())
+        (row,) = (row for row in rows if row[0] == kind)
+        row[1][record][column] = value
+        with pytest.raises(ValueError, match="invalid snapshot"):
+            Machine.load(rows)

@@ -1,0 +1,297 @@
+"""A model of tickets that is simple enough to be obviously correct: lists, searched in each step."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from coterie.api.schema.base import Command, NotHolder, Outcome, StaleToken
+from coterie.api.tickets import (
+    ClaimTicket,
+    ClaimWaiter,
+    IssueTicket,
+    NoTicketFree,
+    NotIssuer,
+    ReleaseTicket,
+    ResourceNotFound,
+    ResourceView,
+    RevokeTicket,
+    TicketClaimed,
+    TicketIssued,
+    TicketNotFound,
+    TicketReleased,
+    TicketRevoked,
+    TicketView,
+)
+from tests.machine.naive import NaiveWait, PrimitiveModel
+
+
+def ticket_view(
+    ticket: str,
+    issuer: str,
+    token: int,
+    issued_for_ms: int,
+    data: bytes | None,
+    is_text: bool,
+    claim: tuple[str, int, int] | None,
+) -> TicketView:
+    """Return the state of a ticket; `claim` is (session, token, held_for_ms)."""
+    size = None if data is None else len(data)
+    return TicketView(
+        ticket, issuer, token, issued_for_ms, data, is_text, size, *(claim or (None, None, None))
+    )
+
+
+def resource_view(
+    name: str, tickets: Sequence[TicketView], waiters: Sequence[ClaimWaiter] = ()
+) -> ResourceView:
+    """Return the state of a resource."""
+    free = sum(ticket.claimant is None for ticket in tickets)
+    return ResourceView(name, [*tickets], [*waiters], len(tickets), free, len(waiters))
+
+
+@dataclass
+class ModelTicket:
+    """A ticket; `claim` is (session, token, since_ms)."""
+
+    resource: str
+    name: str
+    issuer: str
+    token: int
+    since_ms: int
+    data: bytes | None
+    is_text: bool
+    claim: tuple[str, int, int] | None = None
+    formers: list[tuple[str, bytes | None, bool]] = field(default_factory=list)
+
+    @property
+    def data_bytes(self) -> int:
+        """Size of its data, and of the data of previous issues."""
+        return sum(
+            len(data or b"") for data in (self.data, *(former[1] for former in self.formers))
+        )
+
+
+@dataclass
+class TicketModel(PrimitiveModel):
+    """All tickets in order of first issue, and all waits; `wants` is (ticket, another)."""
+
+    tickets: list[ModelTicket] = field(default_factory=list)
+
+    def of(self, resource: str) -> list[ModelTicket]:
+        """Return the tickets of a resource."""
+        return [t for t in self.tickets if t.resource == resource]
+
+    def exists(self, resource: str) -> bool:
+        """Return whether a resource has tickets or waiters."""
+        return bool(self.of(resource) or self.places(resource))
+
+    def ticket(self, resource: str, name: str) -> ModelTicket | None:
+        """Return one ticket."""
+        return next((t for t in self.of(resource) if t.name == name), None)
+
+    def ahead(self, resource: str, wanted: str | None, arrival: int) -> int:
+        """Return how many claims are served before one that arrived at this time."""
+        return sum(
+            place.arrival < arrival and (wanted is None or place.wants[0] in {None, wanted})
+            for place in self.places(resource)
+        )
+
+    def none_free(self, resource: str, wanted: str | None, arrival: int) -> NoTicketFree:
+        """Return the refusal of a claim that arrived, or would arrive, at this time."""
+        claims = sorted(
+            (t.claim[1], t.claim)
+            for t in self.of(resource)
+            if t.claim is not None and wanted in {None, t.name}
+        )
+        oldest = claims[0][1] if claims else None
+        return NoTicketFree(
+            name=resource,
+            ticket=wanted,
+            tickets=len(self.of(resource)),
+            claimed=sum(t.claim is not None for t in self.of(resource)),
+            holder=oldest[0] if oldest else None,
+            held_for_ms=self.time_ms - oldest[2] if oldest else 0,
+            holder_token=oldest[1] if oldest else None,
+            queue_length=sum(place.arrival != arrival for place in self.places(resource)),
+            position=1 + self.ahead(resource, wanted, arrival),
+        )
+
+    def claimed(self, ticket: ModelTicket) -> TicketClaimed:
+        """Return the outcome of a claim."""
+        assert ticket.claim is not None
+        session, token, _ = ticket.claim
+        return TicketClaimed(
+            ticket.resource,
+            ticket.name,
+            session,
+            token,
+            ticket.issuer,
+            ticket.data,
+            ticket.is_text,
+        )
+
+    def grant(self, ticket: ModelTicket, session: str) -> TicketClaimed:
+        """Grant a ticket to a session."""
+        ticket.claim = (session, self.next_token(), self.time_ms)
+        return self.claimed(ticket)
+
+    def position(self, wait: NaiveWait) -> int:
+        return 1 + self.ahead(wait.name, wait.wants[0], wait.arrival)
+
+    def too_late(self, wait: NaiveWait) -> Outcome:
+        return self.none_free(wait.name, wait.wants[0], wait.arrival)
+
+    def holds(self, session: str) -> list[tuple[int, str, str]]:
+        held = [
+            (t.token, t.resource, f"issued:{t.name}") for t in self.tickets if t.issuer == session
+        ]
+        for ticket in self.tickets:
+            if ticket.claim is not None and ticket.claim[0] == session:
+                held.append((ticket.claim[1], ticket.resource, f"claimed:{ticket.name}"))
+        return held
+
+    def free(self, session: str) -> list[str]:
+        things = [(t.token, "issued", t) for t in self.tickets if t.issuer == session]
+        things += [
+            (t.claim[1], "claimed", t)
+            for t in self.tickets
+            if t.claim is not None and t.claim[0] == session
+        ]
+        names = []
+        for _, what, ticket in sorted(things, key=lambda thing: thing[0]):
+            there = [former for former in ticket.formers if self.find(former[0])]
+            if what == "issued" and there:
+                ticket.issuer, ticket.data, ticket.is_text = there[-1]
+                ticket.token, ticket.since_ms = self.next_token(), self.time_ms
+                del ticket.formers[ticket.formers.index(there[-1]) :]
+            elif what == "issued":
+                self.tickets.remove(ticket)
+            else:
+                ticket.claim = None
+            names.append(ticket.resource)
+        return names
+
+    def hand_out(self, names: list[str]) -> None:
+        for name in names:
+            while match := self.match(name):
+                ticket, place = match
+                session = self.find(place.session)
+                assert session is not None
+                if session.ends_ms <= self.time_ms:
+                    names.extend(self.end(session))
+                else:
+                    self.tell_place(place.arrival, self.grant(ticket, session.id))
+
+    def match(self, name: str) -> tuple[ModelTicket, NaiveWait] | None:
+        """Return the first free ticket with a waiting claim, and the first such claim."""
+        for ticket in self.of(name):
+            for place in self.places(name):
+                if ticket.claim is None and place.wants[0] in {None, ticket.name}:
+                    return ticket, place
+        return None
+
+    def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
+        assert isinstance(command, (IssueTicket, RevokeTicket, ClaimTicket, ReleaseTicket))
+        found = self.find(command.session)
+        if found is None:
+            return self.nobody(command.session)
+        session, name = found.id, command.name
+        if isinstance(command, ClaimTicket):
+            return self.claim(seq, session, command)
+        ticket = self.ticket(name, command.ticket)
+        if isinstance(command, IssueTicket):
+            if command.refresh:
+                found.ends_ms = self.time_ms + found.ttl_ms
+            freed.append(name)
+            return self.issue(session, ticket, command)
+        if ticket is None:
+            missing = TicketNotFound(name, command.ticket)
+            return missing if self.exists(name) else ResourceNotFound(name)
+        if isinstance(command, RevokeTicket):
+            if ticket.issuer != session and not command.anybody:
+                return NotIssuer(name, ticket.name, session, ticket.issuer)
+            self.tickets.remove(ticket)
+            claimant = None if ticket.claim is None else ticket.claim[0]
+            return TicketRevoked(name, ticket.name, claimant)
+        label = f"{name}/{ticket.name}"
+        holder, token, _ = ticket.claim or (None, None, 0)
+        if token is not None and command.token not in {None, token}:
+            return StaleToken(label, command.token or 0, token, "ticket")
+        if holder != session:
+            return NotHolder(label, session, "ticket")
+        ticket.claim = None
+        freed.append(name)
+        return TicketReleased(name, ticket.name)
+
+    def issue(self, session: str, ticket: ModelTicket | None, command: IssueTicket) -> Outcome:
+        """Issue a ticket."""
+        is_new, taken_from = ticket is None, None
+        if ticket is None:
+            token = self.next_token()
+            ticket = ModelTicket(
+                command.name, command.ticket, session, token, self.time_ms, None, False
+            )
+            self.tickets.append(ticket)
+        elif ticket.issuer != session:
+            ticket.formers.append((ticket.issuer, ticket.data, ticket.is_text))
+            taken_from, ticket.issuer = ticket.issuer, session
+            ticket.token, ticket.since_ms = self.next_token(), self.time_ms
+        ticket.formers = [
+            former for former in ticket.formers if former[0] != session and self.find(former[0])
+        ]
+        ticket.data, ticket.is_text = command.data, command.is_text
+        claimant = None if ticket.claim is None else ticket.claim[0]
+        return TicketIssued(
+            command.name, ticket.name, session, ticket.token, is_new, taken_from, claimant
+        )
+
+    def claim(self, seq: int, session: str, command: ClaimTicket) -> Outcome:
+        """Claim a ticket."""
+        name, wanted = command.name, command.ticket
+        fitting = [t for t in self.of(name) if wanted in {None, t.name}]
+        mine = [t for t in fitting if t.claim is not None and t.claim[0] == session]
+        if mine and (wanted is not None or not command.another):
+            return self.claimed(min(mine, key=lambda t: (t.claim or ("", 0, 0))[1]))
+        for ticket in fitting:
+            if ticket.claim is None:
+                self.returns.came(self.arrival(session, name))
+                return self.grant(ticket, session)
+        old = None
+        if not command.another:
+            for place in self.places(name):
+                if (place.session, place.wants) == (session, (wanted, False)):
+                    old = place
+        if command.wait_ms == 0:
+            arrival = self.arrival(session, name) if old is None else old.arrival
+            return self.none_free(name, wanted, arrival)
+        wants = (wanted, command.another)
+        return self.park(seq, name, session, command.wait_ms, wants, old)
+
+    def view(self, name: str) -> ResourceView | None:
+        """Return the state of one resource."""
+        if not self.exists(name):
+            return None
+        tickets = [
+            ticket_view(
+                t.name,
+                t.issuer,
+                t.token,
+                self.time_ms - t.since_ms,
+                t.data,
+                t.is_text,
+                None if t.claim is None else (t.claim[0], t.claim[1], self.time_ms - t.claim[2]),
+            )
+            for t in self.of(name)
+        ]
+        waiters = [
+            ClaimWaiter(
+                w.session,
+                w.wants[0],
+                self.position(w),
+                self.time_ms - w.since_ms,
+                self.expires_in_ms(w),
+            )
+            for w in self.places(name)
+        ]
+        return resource_view(name, tickets, waiters)
