@@ -21,9 +21,9 @@ from coterie.machine.kernel.sessions import Session
 from coterie.wire import commands
 
 
-def _no_room(core: Core, session: Session) -> QueueFull | None:
+def _check_session_limit(core: Core, session: Session) -> QueueFull | None:
     limit = core.at_level({1: limits.OWNED_PER_SESSION_MAX, 2: 2})
-    if session.things + core.headroom > limit:
+    if session.size + core.headroom > limit:
         return QueueFull("things of a session", limit)
     return None
 
@@ -32,7 +32,7 @@ CHANGES: tuple[tuple[Any, str, Any], ...] = (
     # A command, a field of a command, and another value of a limit.
     (EnterBarrier, "since", 2),
     (ReleaseSemaphore, "newer", {"units": 2}),
-    (Core, "no_room", _no_room),
+    (Core, "check_session_limit", _check_session_limit),
 )
 
 

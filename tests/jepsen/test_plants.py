@@ -148,8 +148,8 @@ def test_a_replacement_must_accept_the_arguments_of_the_original() -> None:
     """Otherwise, the node would crash, and a check would report this as the planted bug."""
     with pytest.raises(TypeError, match=r"Session\.renew has other parameters"):
         replaced(Session, renew=lambda self: None).__enter__()
-    with pytest.raises(TypeError, match=r"Session\.things is not a function"):
-        replaced(Session, things=lambda self: 0).__enter__()
+    with pytest.raises(TypeError, match=r"Session\.size is not a function"):
+        replaced(Session, size=lambda self: 0).__enter__()
 
 
 def test_a_patch_ends_with_its_block() -> None:
@@ -166,8 +166,8 @@ def test_a_patch_ends_with_its_block() -> None:
 
 def test_an_edit_changes_a_line_and_must_fit() -> None:
     """A change of the code is noticed."""
-    with edited(Session, "things", ("len(self.owned)", "7 + len(self.owned)")):
-        assert Session("1-a", 1, 1, 1, None, None).things == 7
-    assert Session("1-a", 1, 1, 1, None, None).things == 0
+    with edited(Session, "size", ("len(self.owned)", "7 + len(self.owned)")):
+        assert Session("1-a", 1, 1, 1, None, None).size == 7
+    assert Session("1-a", 1, 1, 1, None, None).size == 0
     with pytest.raises(LookupError, match="0 times 'no such text'"):
         edited(Engine, "tick", ("no such text", "")).__enter__()

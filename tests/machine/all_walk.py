@@ -129,23 +129,23 @@ class AllWalk:
     def any_command(self, machine: Machine) -> Command:
         """Return a random command, as decoded from the log."""
         rng = self.rng
-        dice = rng.random()
+        draw = rng.random()
         command: Command
-        if dice < 0.06 or not self.sessions:
+        if draw < 0.06 or not self.sessions:
             sweep_ms = rng.choice((0, 0, 0, 100))
             nonce = rng.choice(("s", "s-ann", "s-bob"))
             command = OpenSession(nonce, rng.choice((60, 300, 800, 800)), sweep_ms=sweep_ms)
-        elif dice < 0.14:
+        elif draw < 0.14:
             command = KeepAlive(rng.choice(self.sessions))
-        elif dice < 0.16:
+        elif draw < 0.16:
             command = KeepAliveMany(tuple(self.sessions))
-        elif dice < 0.18:
+        elif draw < 0.18:
             command = CloseSession(rng.choice(self.sessions))
-        elif dice < 0.21:
+        elif draw < 0.21:
             command = Abandon(rng.choice([*self.parked, max(1, self.seq - 3)]))
-        elif dice < 0.23:
+        elif draw < 0.23:
             command = self.revocation(machine)
-        elif dice < 0.35:
+        elif draw < 0.35:
             command = self.several(machine)
         else:
             command = self.of_a_primitive(machine)
@@ -230,10 +230,10 @@ class AllWalk:
             elif isinstance(outcome, Batched):
                 more += [RequestOutcome(answer.request, single) for single in outcome.outcomes]
         answers = [*answers, *more]
-        told = [(answer.request.seq, answer.outcome) for answer in answers]
+        responses = [(answer.request.seq, answer.outcome) for answer in answers]
         for walk in self.others:
             if not isinstance(walk, RoomWalk | AccessWalk):
-                walk.read(told)
+                walk.read(responses)
             walk.sessions = list(self.sessions)
         self.tasks.read(answers)
         here = [RequestOutcome(RequestId("n1", 1, a.request.seq), a.outcome) for a in answers]

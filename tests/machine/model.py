@@ -108,12 +108,12 @@ class ModelWait:
 
 @dataclass
 class ModelMemory:
-    """Outcomes of the requests of a node since its start; `unheard`: ended waits, with the index of the entry."""
+    """Outcomes of the requests of a node since its start; `undelivered`: ended waits, with the index of the entry."""
 
     boot: int
     ack: int
-    unheard: dict[int, int] = field(default_factory=dict)
-    said: dict[int, Outcome | ModelWait] = field(default_factory=dict)
+    undelivered: dict[int, int] = field(default_factory=dict)
+    responses: dict[int, Outcome | ModelWait] = field(default_factory=dict)
 
 
 class Model:
@@ -196,7 +196,7 @@ class Model:
             for lock, shared in wants
             if not self.has(session, lock, shared)
             and (
-                any(place[:2] < rank for place in self.line(lock))
+                any(entry[:2] < rank for entry in self.line(lock))
                 or not self.fits(lock, session, shared)
             )
         ]
@@ -214,7 +214,7 @@ class Model:
         """Return the position of a wait; the last one of several."""
         return 1 + max(
             (
-                sum(place[:2] < wait.rank for place in self.line(lock))
+                sum(entry[:2] < wait.rank for entry in self.line(lock))
                 for lock, shared in wait.wants
                 if not self.has(wait.session, lock, shared)
             ),
@@ -230,8 +230,8 @@ class Model:
             holder=others[0].session if others else None,
             held_for_ms=self.time_ms - others[0].since_ms if others else 0,
             holder_token=others[0].token if others else None,
-            queue_length=sum(place[2] != session for place in line),
-            position=1 + sum(place[:2] < (priority, arrival) for place in line),
+            queue_length=sum(entry[2] != session for entry in line),
+            position=1 + sum(entry[:2] < (priority, arrival) for entry in line),
             holder_note=others[0].note if others else None,
         )
 
@@ -258,12 +258,12 @@ class Model:
             self.look.append(lock)
         return LockGranted(lock, session, self.token, shared)
 
-    def tell(self, wait: ModelWait, outcome: Outcome) -> None:
+    def resolve(self, wait: ModelWait, outcome: Outcome) -> None:
         """Store the outcome for all requests that share a wait."""
         self.waits.remove(wait)
         for request in wait.asked:
             memory = self.memories[request.node]
-            memory.said[request.seq], memory.unheard[request.seq] = outcome, self.index
+            memory.responses[request.seq], memory.undelivered[request.seq] = outcome, self.index
             self.outcomes.append(RequestOutcome(request, outcome))
         if wait.key is not None:
             self.remember_key(wait.key, wait.fingerprint, outcome)
@@ -280,7 +280,7 @@ class Model:
         self.grants = [g for g in self.grants if g.session != session.id]
         waited = [w for w in self.waits if w.session == session.id]
         for wait in sorted(waited, key=lambda w: (w.arrival, w.order)):
-            self.tell(wait, SessionExpired(session.id))
+            self.resolve(wait, SessionExpired(session.id))
         freed = [g.lock for g in held if self.stood(g.lock, waited)]
         left = {w.arrival: [lock for lock, _ in w.wants] for w in waited}
         return freed + [lock for _, locks in sorted(left.items()) for lock in locks]
@@ -293,7 +293,7 @@ class Model:
         """Time out a wait."""
         lacking = self.lacks(wait.session, wait.wants, wait.rank) or [wait.lock]
         refusal = self.held(lacking[0], wait.session, *wait.rank)
-        self.tell(wait, LocksHeld(refusal, tuple(lacking)) if wait.several else refusal)
+        self.resolve(wait, LocksHeld(refusal, tuple(lacking)) if wait.several else refusal)
         return self.after_leaving(wait)
 
     def after_leaving(self, wait: ModelWait) -> list[str]:
@@ -340,7 +340,7 @@ class Model:
             one = granted.locks[0]
             outcome = LockGranted(one.name, session.id, one.token, one.shared)
         for each in sorted(served, key=lambda w: w.order):
-            self.tell(each, outcome)
+            self.resolve(each, outcome)
         if not wait.several:
             return
         for lock, _ in wait.wants:
@@ -357,7 +357,7 @@ class Model:
             if self.has(session, lock, w.wants[0][1])
         ]
         for single in sorted(singles, key=lambda w: w.order):
-            self.tell(single, LockGranted(lock, session, own.token, own.shared))
+            self.resolve(single, LockGranted(lock, session, own.token, own.shared))
 
     def grant_all(
         self, session: str, wants: tuple[tuple[str, bool], ...], note: str | None = None
@@ -387,11 +387,13 @@ class Model:
         elif old.boot == boot and group.ack > old.ack:
             old.ack = group.ack
         if old is not None and old.boot == boot:
-            old.unheard = {seq: index for seq, index in old.unheard.items() if index > group.heard}
-            old.said = {
-                seq: said
-                for seq, said in old.said.items()
-                if seq >= old.ack or seq in old.unheard or isinstance(said, ModelWait)
+            old.undelivered = {
+                seq: index for seq, index in old.undelivered.items() if index > group.heard
+            }
+            old.responses = {
+                seq: response
+                for seq, response in old.responses.items()
+                if seq >= old.ack or seq in old.undelivered or isinstance(response, ModelWait)
             }
         locks = []
         for request_id, wait in gone:
@@ -403,26 +405,26 @@ class Model:
         memory = self.memories[node]
         for request in group.requests:
             request_id = RequestId(node, boot, request.seq)
-            is_settled = request.seq < memory.ack and request.seq not in memory.said
+            is_settled = request.seq < memory.ack and request.seq not in memory.responses
             if boot < memory.boot or is_settled:
                 self.outcomes.append(RequestOutcome(request_id, Void()))
                 continue
             freed: list[str] = []
-            if request.seq not in memory.said:
+            if request.seq not in memory.responses:
                 answer = self.first(memory, request_id, request, freed)
-                memory.said[request.seq] = answer
-            said = memory.said[request.seq]
-            if isinstance(said, ModelWait):
-                said = Queued(said.lock, self.position(said))
-            self.outcomes.append(RequestOutcome(request_id, said))
+                memory.responses[request.seq] = answer
+            response = memory.responses[request.seq]
+            if isinstance(response, ModelWait):
+                response = Queued(response.lock, self.position(response))
+            self.outcomes.append(RequestOutcome(request_id, response))
             self.hand_out(freed)
 
     def waiting(self, node: str, memory: ModelMemory) -> list[tuple[RequestId, ModelWait]]:
         """Return the requests of a node that wait."""
         return [
-            (RequestId(node, memory.boot, seq), said)
-            for seq, said in sorted(memory.said.items(), key=lambda item: item[0])
-            if isinstance(said, ModelWait)
+            (RequestId(node, memory.boot, seq), response)
+            for seq, response in sorted(memory.responses.items(), key=lambda item: item[0])
+            if isinstance(response, ModelWait)
         ]
 
     def first(
@@ -523,17 +525,17 @@ class Model:
         self, memory: ModelMemory, request_id: RequestId, seq: int, freed: list[str]
     ) -> Outcome:
         """Withdraw an earlier request."""
-        said = memory.said.get(seq)
-        if isinstance(said, ModelWait):
+        response = memory.responses.get(seq)
+        if isinstance(response, ModelWait):
             other = RequestId(request_id.node, request_id.boot, seq)
-            memory.said[seq], memory.unheard[seq] = Withdrawn(), self.index
+            memory.responses[seq], memory.undelivered[seq] = Withdrawn(), self.index
             self.outcomes.append(RequestOutcome(other, Withdrawn()))
-            said.asked.remove(other)
-            if not said.asked:
-                self.waits.remove(said)
-                freed += self.after_leaving(said)
-        elif said is None and memory.ack <= seq < request_id.seq:
-            memory.said[seq] = Withdrawn()
+            response.asked.remove(other)
+            if not response.asked:
+                self.waits.remove(response)
+                freed += self.after_leaving(response)
+        elif response is None and memory.ack <= seq < request_id.seq:
+            memory.responses[seq] = Withdrawn()
         return Abandoned()
 
     def acquire(self, session: ModelSession, command: AcquireLock) -> Outcome | ModelWait:
@@ -543,7 +545,7 @@ class Model:
         same = [
             w for w in self.waits if not w.several and (w.lock, w.session) == (lock, session.id)
         ]
-        if not mine and not same and self.things(session.id) >= limits.OWNED_PER_SESSION_MAX:
+        if not mine and not same and self.session_size(session.id) >= limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         can_wait = command.wait_ms > 0 and len(self.waits) < limits.PARKED_MAX
         line, arrival = self.line(lock), self.arrival(session, lock)
@@ -559,7 +561,7 @@ class Model:
             refusal = self.held(lock, session.id, same[0].priority, same[0].arrival)
             return self.too_many(command, refusal)
         if not same:
-            is_first = all(place[:2] > (command.priority, arrival) for place in line)
+            is_first = all(entry[:2] > (command.priority, arrival) for entry in line)
             if is_first and self.fits(lock, session.id, shared):
                 known = self.known()
                 if lock not in known and len(known) >= limits.LOCKS_MAX:
@@ -626,10 +628,10 @@ class Model:
 
     # Several locks.
 
-    def things(self, session: str) -> int:
+    def session_size(self, session: str) -> int:
         """Return the number of objects that a session holds and waits for."""
-        places = {w.arrival for w in self.waits if w.session == session}
-        return sum(g.session == session for g in self.grants) + len(places)
+        entries = {w.arrival for w in self.waits if w.session == session}
+        return sum(g.session == session for g in self.grants) + len(entries)
 
     def known(self) -> set[str]:
         """Return the locks with holders or waiters."""
@@ -647,7 +649,7 @@ class Model:
         own = {g.lock: g for g in self.grants if g.session == session.id}
         if not same:
             new = [lock for lock in modes if lock not in own]
-            if new and self.things(session.id) + len(new) > limits.OWNED_PER_SESSION_MAX:
+            if new and self.session_size(session.id) + len(new) > limits.OWNED_PER_SESSION_MAX:
                 return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
             if len(self.known() | set(modes)) > limits.LOCKS_MAX:
                 return QueueFull("locks", limits.LOCKS_MAX)

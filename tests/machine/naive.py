@@ -83,7 +83,7 @@ class PrimitiveModel:
                 self.hand_out(self.end(session))
             else:
                 (wait,) = (w for w in self.waits if w.order == number)
-                self.tell(wait, self.too_late(wait))
+                self.resolve(wait, self.on_timeout(wait))
                 self.left(wait)
                 self.hand_out([wait.name])
         for seq, command in commands:
@@ -117,7 +117,7 @@ class PrimitiveModel:
         self.token = max(self.token + 1, self.index)
         return self.token
 
-    def tell(self, wait: NaiveWait, outcome: Outcome) -> None:
+    def resolve(self, wait: NaiveWait, outcome: Outcome) -> None:
         """Resolve a wait."""
         self.waits.remove(wait)
         self.outcomes.append((wait.seq, outcome))
@@ -125,10 +125,10 @@ class PrimitiveModel:
     def left(self, wait: NaiveWait) -> None:
         """Remove a wait that ended without a grant, and its queue entry if it was the last one."""
         if wait.session and all(w.arrival != wait.arrival for w in self.waits):
-            thing = self.thing(wait.name, wait.wants)
-            self.returns.left(wait.session, thing, wait.arrival, wait.since_ms, self.time_ms)
+            target = self.target(wait.name, wait.wants)
+            self.returns.left(wait.session, target, wait.arrival, wait.since_ms, self.time_ms)
 
-    def thing(self, name: str, _: Any) -> object:
+    def target(self, name: str, _: Any) -> object:
         """Return the key of the place that a session gets back if it repeats its request."""
         return name
 
@@ -140,7 +140,7 @@ class PrimitiveModel:
         """Resolve all waits of a queue entry."""
         for wait in sorted(self.waits, key=lambda w: w.order):
             if wait.arrival == arrival:
-                self.tell(wait, outcome)
+                self.resolve(wait, outcome)
 
     def park(
         self,
@@ -153,8 +153,8 @@ class PrimitiveModel:
     ) -> Outcome:
         """Start a wait, in an existing queue entry or in a new one."""
         self.order += 1
-        thing = self.thing(name, wants)
-        arrival, since_ms = self.returns.arrival(session, thing, self.order, self.time_ms)
+        target = self.target(name, wants)
+        arrival, since_ms = self.returns.arrival(session, target, self.order, self.time_ms)
         if old is not None:
             arrival, since_ms = old.arrival, old.since_ms
         self.returns.came(arrival)
@@ -171,7 +171,7 @@ class PrimitiveModel:
         self.waits.append(wait)
         return Queued(name, self.position(wait))
 
-    def places(self, name: str) -> list[NaiveWait]:
+    def entries(self, name: str) -> list[NaiveWait]:
         """Return one wait for each queue entry, in order of arrival."""
         first: dict[int, NaiveWait] = {}
         for wait in sorted(self.waits, key=lambda w: (w.arrival, w.order)):
@@ -179,9 +179,9 @@ class PrimitiveModel:
                 first.setdefault(wait.arrival, wait)
         return list(first.values())
 
-    def expires_in_ms(self, place: NaiveWait) -> int:
+    def expires_in_ms(self, entry: NaiveWait) -> int:
         """Return the time until the last wait of a queue entry times out."""
-        return max(w.until_ms for w in self.waits if w.arrival == place.arrival) - self.time_ms
+        return max(w.until_ms for w in self.waits if w.arrival == entry.arrival) - self.time_ms
 
     def end(self, session: NaiveSession) -> list[str]:
         """End a session, and return the names of objects that may be granted."""
@@ -189,7 +189,7 @@ class PrimitiveModel:
         names = self.free(session.id)
         waited = [w for w in self.waits if w.session == session.id]
         for wait in sorted(waited, key=lambda w: (w.arrival, w.order)):
-            self.tell(wait, SessionExpired(session.id))
+            self.resolve(wait, SessionExpired(session.id))
             names.append(wait.name)
         return names
 
@@ -204,7 +204,7 @@ class PrimitiveModel:
             return SessionOpened(session.id, session.ttl_ms, token)
         if isinstance(command, Abandon):
             for wait in [w for w in self.waits if w.seq == command.seq]:
-                self.tell(wait, Withdrawn())
+                self.resolve(wait, Withdrawn())
                 self.left(wait)
                 freed.append(wait.name)
             return Abandoned()
@@ -239,7 +239,7 @@ class PrimitiveModel:
         """Return the position of a wait, from 1."""
         raise NotImplementedError
 
-    def too_late(self, wait: NaiveWait) -> Outcome:
+    def on_timeout(self, wait: NaiveWait) -> Outcome:
         """Return the outcome of a wait that timed out."""
         raise NotImplementedError
 
@@ -276,10 +276,10 @@ class PrimitiveWalk:
     def entry(self, next_deadline_ms: int | None) -> tuple[int, list[tuple[int, Command]]]:
         """Return the next entry: its commands, and a time which is often near the next deadline."""
         rng = self.rng
-        dice = rng.random()
-        if next_deadline_ms is not None and dice < 0.2:
+        draw = rng.random()
+        if next_deadline_ms is not None and draw < 0.2:
             self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
-        elif dice < 0.9:
+        elif draw < 0.9:
             self.now_ms += rng.choice((0, 0, 1, 5, 10))
         # The clock of a new leader may be behind.
         now_ms = max(0, self.now_ms - (rng.randrange(50) if rng.random() < 0.05 else 0))
@@ -292,14 +292,14 @@ class PrimitiveWalk:
     def any_command(self) -> Command:
         """Return a random command for a session or the primitive."""
         rng = self.rng
-        dice = rng.random()
-        if dice < 0.08 or not self.sessions:
+        draw = rng.random()
+        if draw < 0.08 or not self.sessions:
             return OpenSession("s", rng.choice((50, 100, 400, 1000)))
-        if dice < 0.22:
+        if draw < 0.22:
             return KeepAlive(self.session())
-        if dice < 0.24:
+        if draw < 0.24:
             return CloseSession(self.session())
-        if dice < 0.28 and self.seq > 1:
+        if draw < 0.28 and self.seq > 1:
             return Abandon(rng.randrange(max(1, self.seq - 20), self.seq))
         return self.command()
 
@@ -311,9 +311,9 @@ class PrimitiveWalk:
         """Return a random time to wait."""
         return self.rng.choice((0, 0, 10, 40, 100, 1000))
 
-    def read(self, told: list[tuple[int, Outcome]]) -> None:
+    def read(self, responses: list[tuple[int, Outcome]]) -> None:
         """Read the outcomes of an entry."""
-        for _, outcome in told:
+        for _, outcome in responses:
             if isinstance(outcome, SessionOpened):
                 self.sessions.append(outcome.session)
             elif isinstance(outcome, SessionExpired) and self.rng.random() < 0.7:

@@ -56,7 +56,7 @@ def tables(machine: Machine) -> Tables:
     return found
 
 
-def things(machine: Machine) -> dict[str, bytes]:
+def objects(machine: Machine) -> dict[str, bytes]:
     """Return all records except for those of requests."""
     return {
         kind: cbor.encode(records)
@@ -96,10 +96,10 @@ class Invariants:
         if "tickets" in records:
             # The last column is the preferred session of a ticket, which can have ended.
             records["tickets"] = [row[:-1] for row in records["tickets"]]
-        living = {session.id for session in machine.sessions}
-        self.opened |= living
-        self.of_ended_sessions(records, self.opened - living)
-        self.of_sessions(machine, records, living)
+        live = {session.id for session in machine.sessions}
+        self.opened |= live
+        self.of_ended_sessions(records, self.opened - live)
+        self.of_sessions(machine, records, live)
         self.of_ending_sessions(machine)
         self.of_revocations(machine)
         self.of_revisions(machine)
@@ -112,7 +112,7 @@ class Invariants:
         deadline_ms = machine.next_deadline_ms()
         if deadline_ms is not None and deadline_ms <= now_ms:
             machine = Machine.load(machine.dump())
-            for _ in range(sum(2 + session.things for session in machine.sessions) + 1):
+            for _ in range(sum(2 + session.size for session in machine.sessions) + 1):
                 machine.apply(machine.index + 1, LogEntry(now_ms, machine.core.wall_ms))
             deadline_ms = machine.next_deadline_ms()
             assert deadline_ms is None or deadline_ms > now_ms
@@ -161,16 +161,16 @@ class Invariants:
         for token in before.keys() & self.revoked.keys():
             assert self.revoked[token] <= before[token]
 
-    def of_sessions(self, machine: Machine, records: Tables, living: set[str]) -> None:
+    def of_sessions(self, machine: Machine, records: Tables, live: set[str]) -> None:
         """Check that sessions and primitives agree on holds and waits."""
         held: Counter[str] = Counter()
         for session in machine.sessions:
-            held.update(thing[0] for thing in session.owned)
+            held.update(target[0] for target in session.owned)
             tokens = list(session.owned.values())
             assert all(token > session.token for token in tokens)
 
         def with_session(kind: str) -> int:
-            return sum(bool(living.intersection(texts(row))) for row in records.get(kind, []))
+            return sum(bool(live.intersection(texts(row))) for row in records.get(kind, []))
 
         assert held["lock"] == with_session("lock grants") == len(records.get("lock grants", []))
         assert held["semaphore"] == with_session("semaphore grants")
@@ -182,8 +182,8 @@ class Invariants:
         assert held["barrier"] == with_session("barrier members")
         assert set(held) <= {"lock", "semaphore", "ticket", "tube", "task", "barrier"}
 
-        mine = [place for s in machine.sessions for place in (s.places or {}).values()]
-        theirs = [place for primitive in machine.primitives for place in primitive.places()]
+        mine = [place for s in machine.sessions for place in (s.entries or {}).values()]
+        theirs = [place for primitive in machine.primitives for place in primitive.entries()]
         owned = [place for place in theirs if place.session is not None]
         assert sorted(map(id, mine)) == sorted(map(id, owned))
         assert machine.core.parked == sum(len(place.parked) for place in theirs)
@@ -202,11 +202,11 @@ class Invariants:
         for session in machine.sessions:
             held = [
                 (
-                    thing,
+                    target,
                     token,
-                    thing[0] == "semaphore" and machine.semaphores.units(thing[1], token),
+                    target[0] == "semaphore" and machine.semaphores.units(target[1], token),
                 )
-                for thing, token in session.owned.items()
+                for target, token in session.owned.items()
             ]
             self.held[session.id] = session.holds_revision, held
             revision, known = before.get(session.id, (0, []))
@@ -305,9 +305,9 @@ LOW_LIMITS = {
     "WORKERS_PER_POOL_MAX": 2,
     "PARKED_MAX": 6,
     "REPEATED_GRANTS_MAX": {2: 2},
-    "PLACE_KEPT_MS": 40,
-    "LEFT_PLACES_MAX": 3,
-    "LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX": 1,
+    "POSITION_KEPT_MS": 40,
+    "KEPT_POSITIONS_MAX": 3,
+    "POSITIONS_FORGOTTEN_PER_ENTRY_MAX": 1,
     "EVENTS_KEPT_MAX": 20,
     "IDEMPOTENCY_KEYS_MAX": 5,
     "IDEMPOTENCY_BYTES_MAX": 200,
@@ -362,9 +362,9 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
         if check is not None:
             before = encoded_state(machine)
             foretold = check.refusal(command)
-            assert isinstance(check.thing(command), tuple)
+            assert isinstance(check.target(command), tuple)
             assert encoded_state(machine) == before
-        before_things = things(machine)
+        before_things = objects(machine)
         request = walk.request(machine, command)
         answers = machine.apply(machine.index + 1, walk.of([request]))
         walk.read(answers)
@@ -378,7 +378,7 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
             elif is_whole:
                 assert outcome == foretold or isinstance(outcome, Queued), (command, outcome)
         if isinstance(outcome, (BatchRefused, BatchUnfit)):
-            assert things(machine) == before_things
+            assert objects(machine) == before_things
 
 
 def test_the_walks_cover_all_primitives(seed: int) -> None:
@@ -389,7 +389,7 @@ def test_the_walks_cover_all_primitives(seed: int) -> None:
         walk, machine = walk_of(seed, number), Machine(level=LEVEL)
         for index in range(1, ENTRIES + 1):
             walk.pass_time(machine)
-            before = {s.id: s.things for s in machine.sessions}
+            before = {s.id: s.size for s in machine.sessions}
             answers = machine.apply(index, walk.batch(machine))
             walk.read(answers)
             met.update(type(answer.outcome).__name__ for answer in answers)

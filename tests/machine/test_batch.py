@@ -306,7 +306,7 @@ def test_all_or_nothing_holds_for_jobs_and_tasks(number: int, seed: int) -> None
     sessions = drive.open(*3 * [10_000])
     for _ in range(100):
         found = [session for id in sessions if (session := drive.machine.sessions.get(id))]
-        held = [thing for session in found for thing in session.owned.items()]
+        held = [target for session in found for target in session.owned.items()]
         before = state(drive)
         batch = tuple(any_work(rng, sessions, held) for _ in range(rng.randrange(1, 4)))
         outcome = drive.one(Batch(batch, atomic=True))
@@ -327,17 +327,17 @@ def test_all_or_nothing_holds_for_jobs_and_tasks(number: int, seed: int) -> None
 def any_work(rng: random.Random, sessions: list[str], held: list[Any]) -> Command:
     """Return a random command for jobs or tasks, which is often too late."""
     session, name = rng.choice(sessions), rng.choice("ab")
-    (kind, place, part), token = rng.choice(held or [(("job", "a", "1"), 1)])
-    dice = rng.random()
-    if dice < 0.2:
+    (kind, entry, part), token = rng.choice(held or [(("job", "a", "1"), 1)])
+    draw = rng.random()
+    if draw < 0.2:
         return PutJob(name, b"x", key=rng.choice((None, "k")))
-    if dice < 0.4:
+    if draw < 0.4:
         return PutTasks(name, tuple(NewTask(id) for id in rng.sample("tuv", 2)))
     if kind == "job":
         job = int(part or "1")
         return rng.choice((CancelJob(job), CancelJob(job + 1), DeleteJob(job, token)))
     tasks = ((part.rpartition("#")[0] or "t", token),) * rng.choice((1, 1, 1, 2))
-    return rng.choice((FinishTasks, ReleaseTasks))(session, place, tasks)
+    return rng.choice((FinishTasks, ReleaseTasks))(session, entry, tasks)
 
 
 def command(rng: random.Random, drive: Drive) -> Command:

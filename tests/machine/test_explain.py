@@ -234,17 +234,17 @@ def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
     for index in range(1, 161):
         walk.pass_time(machine)
         walk.read(machine.apply(index, walk.batch(machine)))
-        things = [(kind, "none") for kind in ASKS]
-        things += [("lock", name) for name, _ in machine.locks]
-        things += [("semaphore", name) for name in machine.semaphores.names]
-        things += [("ticket", name) for name in machine.tickets.names]
-        things += [("tube", name) for name in machine.jobs.store.tubes]
-        things += [("task", name) for name in machine.tasks.names]
-        things += [("fifo", fifo.name) for fifo in machine.fifos]
+        session_size = [(kind, "none") for kind in ASKS]
+        session_size += [("lock", name) for name, _ in machine.locks]
+        session_size += [("semaphore", name) for name in machine.semaphores.names]
+        session_size += [("ticket", name) for name in machine.tickets.names]
+        session_size += [("tube", name) for name in machine.jobs.store.tubes]
+        session_size += [("task", name) for name in machine.tasks.names]
+        session_size += [("fifo", fifo.name) for fifo in machine.fifos]
         sessions = [session.id for session in machine.sessions]
         if index % 4 or not sessions:
             continue
-        session, (kind, name) = rng.choice(sessions), rng.choice(things)
+        session, (kind, name) = rng.choice(sessions), rng.choice(session_size)
         waits = machine.sessions.view(session, machine.now_ms).waits
         if (kind, name) in {(wait.kind, wait.name) for wait in waits}:
             continue

@@ -158,19 +158,19 @@ class Invariants:
         fresh = [a.outcome for a in answers if a.request not in self.final]
         closed = {outcome.session for outcome in fresh if isinstance(outcome, SessionClosed)}
         renewed = {id for outcome in fresh for id in _renewed(outcome)}
-        living = {info.session: info for info in machine.sessions.list(now_ms, limit=10**6)}
+        live = {info.session: info for info in machine.sessions.list(now_ms, limit=10**6)}
         for id, ends_ms in self.ends_ms.items():
             if ends_ms <= now_ms:
-                assert id not in living, f"{id} should have ended at {ends_ms}, it is {now_ms}"
+                assert id not in live, f"{id} should have ended at {ends_ms}, it is {now_ms}"
             elif id not in closed:
-                assert id in living, f"{id} ended at {now_ms}, before {ends_ms}"
-        for id, info in living.items():
+                assert id in live, f"{id} ended at {now_ms}, before {ends_ms}"
+        for id, info in live.items():
             ends_ms = now_ms + info.expires_in_ms
             is_renewed = ends_ms == now_ms + info.ttl_ms
             assert is_renewed or self.ends_ms[id] == ends_ms
             assert not is_renewed or id in renewed or self.ends_ms.get(id, ends_ms) == ends_ms
             self.ends_ms[id] = ends_ms
-        self.ends_ms = {id: self.ends_ms[id] for id in living}
+        self.ends_ms = {id: self.ends_ms[id] for id in live}
 
     def locks(self, machine: Machine, batch: LogEntry) -> None:
         """Holders are compatible and live, waiters are in order, and none waits without need."""
@@ -196,12 +196,12 @@ class Invariants:
                 )
             line = [(waiter.session, waiter.priority) for waiter in view.waiters]
             # A session can have several entries in a queue.
-            line = [place for place in line if line.count(place) == 1]
+            line = [entry for entry in line if line.count(entry) == 1]
             assert [p for _, p in line] == sorted(p for _, p in line)
             # Remaining entries are in the same order as before.
-            stayed = [place for place in self.lines[name] if place in line]
+            stayed = [entry for entry in self.lines[name] if entry in line]
             if not _may_queue_again(batch):
-                assert stayed == [place for place in line if place in stayed]
+                assert stayed == [entry for entry in line if entry in stayed]
             self.lines[name] = line
 
 

@@ -71,12 +71,12 @@ class Walk:
     def batch(self, next_deadline_ms: int | None) -> LogEntry:
         """Return the next entry, with a time which is often near the next deadline."""
         rng = self.rng
-        dice = rng.random()
-        if next_deadline_ms is not None and dice < 0.3:
+        draw = rng.random()
+        if next_deadline_ms is not None and draw < 0.3:
             self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
-        elif dice < 0.9:
+        elif draw < 0.9:
             self.now_ms += rng.choice((0, 0, 1, 5, 20))
-        elif dice < 0.92:
+        elif draw < 0.92:
             self.now_ms += 1000
         # The clock of a new leader may be behind.
         now_ms = self.now_ms - (rng.randrange(50) if rng.random() < 0.05 else 0)
@@ -159,19 +159,19 @@ class Walk:
     def command(self, asker: NodeState) -> Command:
         """Return a random command."""
         rng = self.rng
-        dice = rng.random()
-        if dice < 0.12 or not self.sessions:
+        draw = rng.random()
+        if draw < 0.12 or not self.sessions:
             self.nonces += 1
             return OpenSession(f"s{self.nonces}", rng.choice(TTLS_MS))
-        if dice < 0.25:
+        if draw < 0.25:
             return KeepAlive(self.session())
-        if dice < 0.30:
+        if draw < 0.30:
             return KeepAliveMany(tuple(self.session() for _ in range(rng.randrange(4))))
-        if dice < 0.33:
+        if draw < 0.33:
             return CloseSession(self.session())
-        if dice < 0.38:
+        if draw < 0.38:
             return Abandon(rng.choice([*asker.open, rng.randrange(asker.seq + 2)]))
-        if dice < 0.62 and self.grants:
+        if draw < 0.62 and self.grants:
             grant = rng.choice(self.grants)
             session = grant.session if rng.random() < 0.9 else self.session()
             token = grant.token if rng.random() < 0.9 else rng.randrange(grant.token + 3)

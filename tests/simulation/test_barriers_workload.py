@@ -42,7 +42,11 @@ def test_a_valid_history_is_accepted() -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "planted"),
     [
-        (Barriers, "_are_there", lambda _self, barrier, count: len(barrier.entering) >= count - 1),
+        (
+            Barriers,
+            "_has_waiters",
+            lambda _self, barrier, count: len(barrier.entering) >= count - 1,
+        ),
         (Barriers, "free", lambda *_: None),
         (Barriers, "settle", lambda *_: None),
         (Barrier, "inside", property(lambda _: 0)),

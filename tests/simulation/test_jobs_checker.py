@@ -47,7 +47,7 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     def careless(self: JobStore, job: Job) -> bool:
         if not give_up(self, job):
             return False
-        self.step_out(job)
+        self.dequeue(job)
         del self.jobs[job.id]
         return True
 

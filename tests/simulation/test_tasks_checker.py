@@ -51,16 +51,16 @@ def tasks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_given_back_task_has_two_holders(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks remain in the list of their previous holder."""
-    let_go = Runs._let_go
+    clear_holder = Runs._clear_holder
 
     def keep(self: Runs, run: Run) -> None:
         worker = run.task.pool.workers.get(run.session or "")
         kept = None if worker is None else dict(worker.held)
-        let_go(self, run)
+        clear_holder(self, run)
         if worker is not None and kept is not None and run.slot_ms is None:
             run.session = worker.session
 
-    monkeypatch.setattr(Runs, "_let_go", keep)
+    monkeypatch.setattr(Runs, "_clear_holder", keep)
 
 
 def slots_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:

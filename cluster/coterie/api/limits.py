@@ -30,7 +30,7 @@ FIFO_TICKETS_MAX = 1_000_000
 """Tickets of all FIFO queues together."""
 
 HOLDS_KEPT_MAX = 32
-HOLDS_WEIGHED = 8
+HOLDS_AVERAGED = 8
 """Hold times that a FIFO queue stores, and the length of their moving average."""
 
 JOBS_MAX = 10_000_000
@@ -78,7 +78,7 @@ WAITERS_PER_SEMAPHORE_MAX = 10_000
 
 RESOURCES_MAX = 1_000_000
 
-TICKET_FORMER_OFFERS_MAX = 10
+TICKET_PREVIOUS_ISSUES_MAX = 10
 """Previous issuers to which a ticket can return."""
 
 TICKETS_PER_RESOURCE_MAX = 10_000
@@ -144,11 +144,11 @@ BATCH_ANSWER_BYTES_MAX = 32 * 1024 * 1024
 PARKED_MAX = 1_000_000
 """Waiting requests in all queues of the cluster."""
 
-PLACE_KEPT_MS = 10_000
+POSITION_KEPT_MS = 10_000
 """Time for which a client can return to its position after a wait without a grant."""
 
-LEFT_PLACES_MAX = 100_000
-LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX = 1_000
+KEPT_POSITIONS_MAX = 100_000
+POSITIONS_FORGOTTEN_PER_ENTRY_MAX = 1_000
 
 EVENTS_KEPT_MAX = 50_000
 """Events stored for watchers. They are not part of the state, so nodes may have different limits."""

@@ -38,15 +38,15 @@ class Batches:
         self._handlers = handlers
         self._checks = checks
 
-    def carry_out(self, command: Batch, request_id: RequestId) -> Outcome:
+    def execute(self, command: Batch, request_id: RequestId) -> Outcome:
         """Execute a batch."""
         self._core.is_in_atomic_batch = command.atomic
         try:
-            return self._carry_out(command, request_id)
+            return self._execute(command, request_id)
         finally:
             self._core.is_in_atomic_batch = False
 
-    def _carry_out(self, command: Batch, request_id: RequestId) -> Outcome:
+    def _execute(self, command: Batch, request_id: RequestId) -> Outcome:
         if command.atomic:
             refusal = self._unfit(command) or self._refused(command) or self._beyond_quota(command)
             if refusal is not None:
@@ -66,8 +66,8 @@ class Batches:
             check = self._checks.get(type(single))
             if check is None:
                 return BatchUnfit(at, None)
-            thing = check.thing(single)
-            if thing and (other := touched.setdefault(thing, at)) != at:
+            target = check.target(single)
+            if target and (other := touched.setdefault(target, at)) != at:
                 return BatchUnfit(at, other)
         return None
 

@@ -123,26 +123,26 @@ def explain(
     session = core.sessions.get(session_id)
     if session is None:
         return None
-    places = _places(session)
+    entries = _entries(session)
     wants = []
     if about is None:
-        for place in islice(places, BLOCKERS_SHOWN_MAX):
-            for name, position in place.stands(core.position):
-                wants.append(_want(core, place.kind, name, session, place, position, now_ms))
+        for entry in islice(entries, BLOCKERS_SHOWN_MAX):
+            for name, position in entry.positions(core.position):
+                wants.append(_want(core, entry.kind, name, session, entry, position, now_ms))
     else:
         wants.append(want_of(core, session, *about, now_ms))
     graph = _Graph(core, SESSIONS_MAX)
     graph.look(session_id, about)
-    is_complete = graph.is_complete and len(places) <= BLOCKERS_SHOWN_MAX
+    is_complete = graph.is_complete and len(entries) <= BLOCKERS_SHOWN_MAX
     return Explanation(tuple(wants), graph.circle(session_id), len(graph.waits), is_complete)
 
 
 def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> WantedObject:
     """Explain one object for a session, without a search for deadlocks."""
-    for place in _places(session):
-        if place.kind == kind and name in place.names:
-            position = dict(place.stands(core.position))[name]
-            return _want(core, kind, name, session, place, position, now_ms)
+    for entry in _entries(session):
+        if entry.kind == kind and name in entry.names:
+            position = dict(entry.positions(core.position))[name]
+            return _want(core, kind, name, session, entry, position, now_ms)
     return _want(core, kind, name, session, None, None, now_ms)
 
 
@@ -175,28 +175,28 @@ def _waiting_holders(core: Core) -> tuple[list[str], bool]:
     """
     if not core.parked:
         return [], True
-    waiting = {one.id: one.places for one in islice(core.sessions, _SCANNED_MAX) if one.places}
+    waiting = {one.id: one.entries for one in islice(core.sessions, _SCANNED_MAX) if one.entries}
     wanted = (
-        (id, place, name)
-        for id, places in waiting.items()
-        for place in places.values()
-        if place.kind in HELD_KINDS
-        for name in place.names
+        (id, entry, name)
+        for id, entries in waiting.items()
+        for entry in entries.values()
+        if entry.kind in HELD_KINDS
+        for name in entry.names
     )
     found: dict[str, None] = {}
     seen: set[tuple[str, str]] = set()
     steps = 2 * STEPS_MAX
-    for id, place, name in wanted:
+    for id, entry, name in wanted:
         steps -= 1
         if steps <= 0:
             return list(found), False
-        if (place.kind, name) in seen:
+        if (entry.kind, name) in seen:
             continue
-        for blocker in core.primitives[place.kind].blockers(name, id, place):
+        for blocker in core.primitives[entry.kind].blockers(name, id, entry):
             steps -= 4
             if blocker.position is not None or steps <= 0:
                 break
-            seen.add((place.kind, name))
+            seen.add((entry.kind, name))
             if blocker.session in waiting:
                 found[blocker.session] = None
     return list(found), steps > 0 and len(core.sessions) <= _SCANNED_MAX
@@ -207,11 +207,11 @@ def _want(
     kind: str,
     name: str,
     session: Session,
-    place: QueueEntry | None,
+    entry: QueueEntry | None,
     position: int | None,
     now_ms: int,
 ) -> WantedObject:
-    refusal, blockers = _refusal_and_blockers(core, kind, name, session.id, place)
+    refusal, blockers = _refusal_and_blockers(core, kind, name, session.id, entry)
     found = list(islice(blockers, BLOCKERS_SHOWN_MAX + 1))
     obstacles = tuple(_obstacle(core, blocker, now_ms) for blocker in found[:BLOCKERS_SHOWN_MAX])
     ends = [each.expires_in_ms for each in obstacles if each.blocker.position is None]
@@ -227,15 +227,15 @@ def _want(
     if kind == "lock":
         holds = (kind, name, "") in session.owned
     else:
-        holds = any(thing[:2] == (kind, name) for thing in islice(session.owned, STEPS_MAX))
+        holds = any(owned_key[:2] == (kind, name) for owned_key in islice(session.owned, STEPS_MAX))
     return WantedObject(
         kind=kind,
         name=name,
-        waits=place is not None,
+        waits=entry is not None,
         holds=holds,
         position=position,
-        waited_ms=None if place is None else max(0, now_ms - place.since_ms),
-        ends_in_ms=None if place is None else place.expires_in_ms(now_ms),
+        waited_ms=None if entry is None else max(0, now_ms - entry.since_ms),
+        ends_in_ms=None if entry is None else entry.expires_in_ms(now_ms),
         refusal=refusal,
         obstacles=obstacles,
         shown_all=shown_all,
@@ -244,15 +244,15 @@ def _want(
 
 
 def _refusal_and_blockers(
-    core: Core, kind: str, name: str, session_id: str, place: QueueEntry | None
+    core: Core, kind: str, name: str, session_id: str, entry: QueueEntry | None
 ) -> tuple[Outcome | None, Iterator[Blocker]]:
     primitive = core.primitives[kind]
-    refusal = primitive.refusal(name, session_id) if place is None else primitive.too_late(place)
-    return refusal, iter(()) if refusal is None else primitive.blockers(name, session_id, place)
+    refusal = primitive.refusal(name, session_id) if entry is None else primitive.on_timeout(entry)
+    return refusal, iter(()) if refusal is None else primitive.blockers(name, session_id, entry)
 
 
-def _places(session: Session | None) -> Collection[QueueEntry]:
-    return () if session is None or session.places is None else session.places.values()
+def _entries(session: Session | None) -> Collection[QueueEntry]:
+    return () if session is None or session.entries is None else session.entries.values()
 
 
 def _obstacle(core: Core, blocker: Blocker, now_ms: int) -> Obstacle:
@@ -293,7 +293,7 @@ class _Graph:
 
     Attributes:
         waits: by session, for all that were examined. A session without waits can continue.
-        asked: the wait of the first session if it requested the object now; not part of any cycle.
+        waiting: the wait of the first session if it requested the object now; not part of any cycle.
         is_complete: no limit was reached.
     """
 
@@ -302,7 +302,7 @@ class _Graph:
         self._core = core
         self._steps = STEPS_MAX
         self.waits: dict[str, list[_Wait]] = {}
-        self.asked: _Wait | None = None
+        self.waiting: _Wait | None = None
         self.is_complete = True
 
     @property
@@ -320,20 +320,20 @@ class _Graph:
                     seen.add(edge.blocked_by)
                     ahead.append(edge.blocked_by)
 
-        places = _places(self._core.sessions.get(start))
+        entries = _entries(self._core.sessions.get(start))
         if about is not None and all(
-            place.kind != about[0] or about[1] not in place.names for place in places
+            entry.kind != about[0] or about[1] not in entry.names for entry in entries
         ):
-            self.asked = self._wait(start, about[0], (about[1],), None)
-            follow(self.asked, start)
+            self.waiting = self._wait(start, about[0], (about[1],), None)
+            follow(self.waiting, start)
         while ahead:
             if len(self.waits) >= self._sessions_max or self._steps <= 0:
                 self.is_complete = False
                 return
             session = ahead.popleft()
             waits = [
-                self._wait(session, place.kind, place.names, place)
-                for place in _places(self._core.sessions.get(session))
+                self._wait(session, entry.kind, entry.names, entry)
+                for entry in _entries(self._core.sessions.get(session))
                 if self._steps > 0
             ]
             if self._steps <= 0:
@@ -353,19 +353,19 @@ class _Graph:
                 del stuck[session]
         if start in stuck:
             return WaitCycle(True, self._walk(start, stuck))
-        if self.asked is not None and not self.asked.may_end(stuck):
-            first = next(e.blocked_by for e in self.asked.edges(start) if e.blocked_by in stuck)
+        if self.waiting is not None and not self.waiting.may_end(stuck):
+            first = next(e.blocked_by for e in self.waiting.edges(start) if e.blocked_by in stuck)
             return WaitCycle(True, self._walk(first, stuck))
         edges = self._back(start)
         return None if edges is None else WaitCycle(False, edges)
 
     def _wait(
-        self, session_id: str, kind: str, names: tuple[str, ...], place: QueueEntry | None
+        self, session_id: str, kind: str, names: tuple[str, ...], entry: QueueEntry | None
     ) -> _Wait:
         holders: list[tuple[str, str | None]] = []
         before: list[tuple[str, str | None]] = []
         for name in names if kind in HELD_KINDS else ():
-            _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, place)
+            _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, entry)
             for blocker in blockers:
                 self._steps -= 1
                 if self._steps <= 0:

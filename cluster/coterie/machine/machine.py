@@ -186,7 +186,7 @@ class Machine:
             self.refreshers.update(primitive.refreshers)
         self.revocations.follow_releases(self._handlers)
         self._repeats = Repeats(core, self._handlers, self.refreshers, self.revocations)
-        self._handlers[Batch] = Batches(core, self._handlers, self.checks).carry_out
+        self._handlers[Batch] = Batches(core, self._handlers, self.checks).execute
 
     @property
     def now_ms(self) -> int:
@@ -220,10 +220,10 @@ class Machine:
         core.end_budget = end_budget
         if core.sessions.ending:
             core.continue_ends()
-        self._meet_deadlines()
+        self._process_deadlines()
         core.end_budget = end_budget
         core.requests.forget_keys(core.now_ms)
-        core.left.forget_old(core.now_ms)
+        core.kept_positions.forget_old(core.now_ms)
         for group in batch.groups:
             self._apply_group(group)
         if core.level < 2 <= self.level:
@@ -367,8 +367,8 @@ class Machine:
 
     def _apply_group(self, group: Group) -> None:
         core = self.core
-        memory, left = core.requests.admit(group)
-        for request_id, parked in left:
+        memory, abandoned = core.requests.admit(group)
+        for request_id, parked in abandoned:
             core.withdraw(request_id, parked)
         core.settle()
         node, boot = group.origin
@@ -376,7 +376,7 @@ class Machine:
             request_id = RequestId(node, boot, request.seq)
             outcome = _VOID if memory is None else self._answer(memory, request_id, request)
             core.answers.append(RequestOutcome(request_id, outcome))
-            if core.unsettled:
+            if core.dirty:
                 core.settle()
 
     def _answer(
@@ -519,13 +519,13 @@ class Machine:
 
     # Deadlines.
 
-    def _meet_deadlines(self) -> None:
+    def _process_deadlines(self) -> None:
         core = self.core
         while (due := self._pop_due(may_expire=core.end_budget > 0)) is not None:
             kind, target = due
             self._timers[kind](target)
             core.settle()
-        while self.jobs.store.meet_date():
+        while self.jobs.store.process_date():
             core.settle()
         self.tasks.slots.follow_clock()
         left = limits.SLOTS_DUE_PER_ENTRY_MAX

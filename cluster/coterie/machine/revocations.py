@@ -36,7 +36,7 @@ from coterie.machine.kernel.primitive import (
     Primitive,
     Record,
     Table,
-    Weighed,
+    WeightedRows,
     row_of,
 )
 from coterie.machine.kernel.restoring import Restoring, must
@@ -74,7 +74,7 @@ class RevokeWait(QueueEntry):
 
 
 class _RevocationRecord(Record):
-    """`owned` is the last member of `Revocation.thing`."""
+    """`owned` is the last member of `Revocation.owned_key`."""
 
     since: ClassVar[int] = 2
 
@@ -151,7 +151,7 @@ class Revocations(Primitive):
         """Revoke a whole session; with `force`, close it."""
         core, session = self._core, self._core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         grant = Grant(session, ("session", session.id, ""), session.token)
         core.revoke(grant, command.reason)
         if command.force:
@@ -175,14 +175,14 @@ class Revocations(Primitive):
             for token in _tokens_in(command, revoked):
                 if token in revoked and not self._is_in_use(session, revoked[token]):
                     del revoked[token]
-            core.unsettle(REVOCATION, session.id)
+            core.mark_dirty(REVOCATION, session.id)
         return outcome
 
     def _is_in_use(self, session: Session, revocation: Revocation) -> bool:
-        grant, thing = revocation
+        grant, owned_key = revocation
         if grant.kind == "session" or grant.force:
             return not grant.force
-        return self._core.primitives[grant.kind].is_in_use(session, thing, grant.token)
+        return self._core.primitives[grant.kind].is_in_use(session, owned_key, grant.token)
 
     # The interface of primitives.
 
@@ -193,22 +193,22 @@ class Revocations(Primitive):
                 self.leave(wait)
                 self._core.grant(wait, self._status(wait.holders))
 
-    def leave(self, place: RevokeWait) -> None:
+    def leave(self, entry: RevokeWait) -> None:
         """Remove a wait."""
-        for session in dict.fromkeys(holder.session for holder in place.holders):
-            del self._waits[session][place.arrival]
+        for session in dict.fromkeys(holder.session for holder in entry.holders):
+            del self._waits[session][entry.arrival]
             if not self._waits[session]:
                 del self._waits[session]
 
-    def position(self, place: RevokeWait) -> int:
+    def position(self, entry: RevokeWait) -> int:
         """Return 0: these waits have no order."""
         return 0
 
-    def too_late(self, place: RevokeWait) -> Outcome:
+    def on_timeout(self, entry: RevokeWait) -> Outcome:
         """Return how much longer the grants can last."""
-        return self._status(place.holders)
+        return self._status(entry.holders)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the waits in order of arrival."""
         waits = {arrival: wait for some in self._waits.values() for arrival, wait in some.items()}
         return (waits[arrival] for arrival in sorted(waits))
@@ -234,10 +234,10 @@ class Revocations(Primitive):
 
     # Snapshots.
 
-    def _dump(self) -> Weighed:
+    def _dump(self) -> WeightedRows:
         for session in self._core.sessions:
-            for grant, thing in (session.revoked or {}).values():
-                yield 8, [session.id, list(grant), thing[2]]
+            for grant, owned_key in (session.revoked or {}).values():
+                yield 8, [session.id, list(grant), owned_key[2]]
 
     def _load(self, records: Iterable[_RevocationRecord], restoring: Restoring) -> None:
         for record in records:
@@ -248,11 +248,11 @@ class Revocations(Primitive):
             if session.revoked is None:
                 session.revoked = {}
             must(grant.token not in session.revoked, "a grant is revoked twice")
-            thing = grant.kind, grant.name, record.owned
-            session.revoked[grant.token] = Revocation(grant, thing)
+            owned_key = grant.kind, grant.name, record.owned
+            session.revoked[grant.token] = Revocation(grant, owned_key)
 
-    def _dump_waits(self) -> Weighed:
-        for wait in self.places():
+    def _dump_waits(self) -> WeightedRows:
+        for wait in self.entries():
             *row, holders = _row_of_wait(wait)
             yield len(holders), [*row, [list(holder) for holder in holders]]
 
@@ -261,7 +261,7 @@ class Revocations(Primitive):
             must(any(self._remaining(record.holders)), "a request waits for a grant that has ended")
             wait = RevokeWait(REVOCATION, None, record.arrival, record.since_ms, record.holders)
             self._add(wait)
-            restoring.stand(wait)
+            restoring.add_wait(wait)
 
 
 def _tokens_in(command: Release, revoked: dict[int, Revocation]) -> list[int | None]:

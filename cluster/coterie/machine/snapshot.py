@@ -34,7 +34,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
-from coterie.machine.kernel.primitive import Record, Weighed, row_of, weight_of
+from coterie.machine.kernel.primitive import Record, WeightedRows, row_of, weight_of
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Session, token_of
 from coterie.machine.kernel.waits import KeptPosition, Parked
@@ -89,7 +89,7 @@ class _WaitRecord(Record):
     fingerprint: bytes | None
 
 
-class _LeftRecord(Record):
+class _KeptPositionRecord(Record):
     owner: str
     kind: str
     name: str
@@ -98,7 +98,7 @@ class _LeftRecord(Record):
     until_ms: int
 
 
-class _AskedRecord(Record):
+class _WaitingRequestRecord(Record):
     order: int
     node: str
     boot: int
@@ -115,14 +115,14 @@ class _AnswerRecord(Record):
     node: str
     seq: int
     outcome: _StoredOutcome | None
-    unheard_since: int = 0
+    undelivered_since: int = 0
 
 
 class _KeyRecord(Record):
-    key: str
+    text: str
     fingerprint: bytes | None
     settled_ms: int
-    index: int
+    position: int
     outcome: _StoredOutcome
 
 
@@ -137,7 +137,7 @@ class _ReceiversRecord(Record):
 
 R = TypeVar("R", bound=Record)
 
-_row_of_wait = row_of(_WaitRecord, arrival="place.arrival")
+_row_of_wait = row_of(_WaitRecord, arrival="entry.arrival")
 
 
 def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[list[Any]]:
@@ -178,22 +178,22 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
     yield ["end", total]
 
 
-def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighed]]:
+def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], WeightedRows]]:
     yield "sessions", _SessionRecord, _sessions(core)
     for primitive in core.primitives.values():
         for table in primitive.tables:
             yield table.kind, table.record, table.dump()
     yield "ending sessions", _EndingRecord, _ending(core)
     yield "waits", _WaitRecord, _waits(core)
-    yield "left places", _LeftRecord, _left(core)
-    yield "asked", _AskedRecord, _asked(core)
+    yield "left places", _KeptPositionRecord, _kept_positions(core)
+    yield "asked", _WaitingRequestRecord, _waiting_requests(core)
     yield "origins", _OriginRecord, _origins(core)
     yield "answers", _AnswerRecord, _answers(core, level)
     yield "keys", _KeyRecord, _keys(core, level)
     yield "receivers", _ReceiversRecord, _receivers(core)
 
 
-def _sessions(core: Core) -> Weighed:
+def _sessions(core: Core) -> WeightedRows:
     for session in core.sessions:
         weight = weight_of(0 if session.meta is None else len(session.meta))
         yield (
@@ -211,49 +211,52 @@ def _sessions(core: Core) -> Weighed:
         )
 
 
-def _ending(core: Core) -> Weighed:
+def _ending(core: Core) -> WeightedRows:
     for session in core.sessions.ending:
         yield 1, [session.id, session.has_expired, session.remains_until_ms]
 
 
 def _parked(core: Core) -> Iterator[Parked]:
     for primitive in core.primitives.values():
-        for place in primitive.places():
-            yield from place.parked.values()
+        for entry in primitive.entries():
+            yield from entry.parked.values()
 
 
-def _waits(core: Core) -> Weighed:
+def _waits(core: Core) -> WeightedRows:
     for parked in _parked(core):
         yield 1, _row_of_wait(parked)
 
 
-def _left(core: Core) -> Weighed:
-    for left in core.left:
-        yield 1, [*left.owner, left.arrival, left.since_ms, left.until_ms]
+def _kept_positions(core: Core) -> WeightedRows:
+    for kept in core.kept_positions:
+        yield 1, [*kept.owner, kept.arrival, kept.since_ms, kept.until_ms]
 
 
-def _asked(core: Core) -> Weighed:
+def _waiting_requests(core: Core) -> WeightedRows:
     for parked in _parked(core):
         for request_id in parked.requests:
             yield 1, [parked.order, *msgspec.structs.astuple(request_id)]
 
 
-def _origins(core: Core) -> Weighed:
+def _origins(core: Core) -> WeightedRows:
     for node, answers in core.requests.origins.items():
         yield 1, [node, answers.boot, answers.ack]
 
 
-def _answers(core: Core, level: int) -> Weighed:
+def _answers(core: Core, level: int) -> WeightedRows:
     for node, answers in core.requests.origins.items():
         for seq, answer in answers.by_seq.items():
             if isinstance(answer, Parked):
                 yield 1, [node, seq, None]
             else:
-                unheard_since = answers.unheard.get(seq, 0)
-                yield weight_of(size_of(answer)), [node, seq, _plain(answer, level), unheard_since]
+                undelivered_since = answers.undelivered.get(seq, 0)
+                yield (
+                    weight_of(size_of(answer)),
+                    [node, seq, _plain(answer, level), undelivered_since],
+                )
 
 
-def _keys(core: Core, level: int) -> Weighed:
+def _keys(core: Core, level: int) -> WeightedRows:
     for key, settled in core.requests.keys.items():
         yield (
             weight_of(settled.size),
@@ -267,7 +270,7 @@ def _keys(core: Core, level: int) -> Weighed:
         )
 
 
-def _receivers(core: Core) -> Weighed:
+def _receivers(core: Core) -> WeightedRows:
     if core.receivers.unknown_until:
         yield 1, [core.receivers.unknown_until, None]
     for token, further in core.receivers.further.items():
@@ -346,7 +349,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
         restoring.finish()
         _load_ending(core, reader, restoring)
         waits = _load_waits(core, reader, restoring)
-        _load_left(core, reader, restoring)
+        _load_kept_positions(core, reader, restoring)
         _load_requests(core, reader, waits)
         _load_receivers(core, reader, restoring)
     except KeyError as error:
@@ -394,39 +397,41 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         must(0 < record.order <= core.arrivals, "the order of a wait is too large")
         must(record.order not in waits, "two waits have the same order")
         must(record.deadline_ms >= 0, "a wait has no deadline")
-        place = restoring.places[record.arrival]
-        parked = Parked(record.order, record.deadline_ms, place, record.key, record.fingerprint)
-        place.parked[record.order] = parked
+        entry = restoring.entries[record.arrival]
+        parked = Parked(record.order, record.deadline_ms, entry, record.key, record.fingerprint)
+        entry.parked[record.order] = parked
         waits[record.order] = parked
         core.requests.hold_key(parked)
         core.deadlines.arm(WAIT_ENDS, parked.order, parked)
     core.parked = len(waits)
     must(
-        all(place.parked for place in restoring.places.values()),
+        all(entry.parked for entry in restoring.entries.values()),
         "no request waits in a queue entry",
     )
     return waits
 
 
-def _load_left(core: Core, reader: _Reader, restoring: Restoring) -> None:
-    known = set(restoring.places)
-    for record in reader.records("left places", _LeftRecord):
+def _load_kept_positions(core: Core, reader: _Reader, restoring: Restoring) -> None:
+    known = set(restoring.entries)
+    for record in reader.records("left places", _KeptPositionRecord):
         must(0 < record.arrival <= core.arrivals, "the arrival of a kept position is too large")
         must(
             record.arrival not in known, "two queue entries or kept positions have the same arrival"
         )
         known.add(record.arrival)
         owner = record.owner, record.kind, record.name
-        core.left.add(KeptPosition(owner, record.arrival, record.since_ms, record.until_ms))
+        core.kept_positions.add(
+            KeptPosition(owner, record.arrival, record.since_ms, record.until_ms)
+        )
 
 
 def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> None:
-    asked: dict[RequestId, Parked] = {}
-    for asked_record in reader.records("asked", _AskedRecord):
-        request_id = RequestId(asked_record.node, asked_record.boot, asked_record.seq)
-        must(request_id not in asked, "a request waits twice")
-        asked[request_id] = waits[asked_record.order]
-        waits[asked_record.order].requests[request_id] = None
+    waiting: dict[RequestId, Parked] = {}
+    for request in reader.records("asked", _WaitingRequestRecord):
+        request_id = RequestId(request.node, request.boot, request.seq)
+        must(request_id not in waiting, "a request waits twice")
+        waiting[request_id] = waits[request.order]
+        waits[request.order].requests[request_id] = None
     must(all(parked.requests for parked in waits.values()), "a wait has no request")
     origins = core.requests.origins
     for origin in reader.records("origins", _OriginRecord):
@@ -438,30 +443,33 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
         must(record.seq not in answers.by_seq, "an outcome is repeated")
         if record.outcome is None:
             request_id = RequestId(record.node, answers.boot, record.seq)
-            answers.by_seq[record.seq] = asked[request_id]
+            answers.by_seq[record.seq] = waiting[request_id]
             answered += 1
         else:
             must(
-                record.seq >= answers.ack or record.unheard_since > 0,
+                record.seq >= answers.ack or record.undelivered_since > 0,
                 "an outcome is already acknowledged",
             )
-            must(record.unheard_since <= core.tokens.index, "an outcome is newer than the snapshot")
+            must(
+                record.undelivered_since <= core.tokens.index,
+                "an outcome is newer than the snapshot",
+            )
             answers.by_seq[record.seq] = record.outcome
-            if record.unheard_since:
-                answers.unheard[record.seq] = record.unheard_since
-    must(answered == len(asked), "a waiting request has no outcome")
+            if record.undelivered_since:
+                answers.undelivered[record.seq] = record.undelivered_since
+    must(answered == len(waiting), "a waiting request has no outcome")
     for answers in origins.values():
-        answers.unheard = OrderedDict(sorted(answers.unheard.items(), key=itemgetter(1)))
+        answers.undelivered = OrderedDict(sorted(answers.undelivered.items(), key=itemgetter(1)))
     for key in reader.records("keys", _KeyRecord):
         # A refused request can wait again under its key.
-        is_new = key.outcome.changed_nothing or core.requests.find_key(key.key) is None
-        must(is_new and key.key not in core.requests.keys, "an Idempotency-Key is repeated")
+        is_new = key.outcome.changed_nothing or core.requests.find_key(key.text) is None
+        must(is_new and key.text not in core.requests.keys, "an Idempotency-Key is repeated")
         core.requests.add_key(
             Key(
-                key.key,
+                key.text,
                 key.fingerprint,
                 key.settled_ms,
-                key.index,
+                key.position,
                 key.outcome,
                 size_of(key.outcome),
             )

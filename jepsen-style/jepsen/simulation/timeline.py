@@ -507,7 +507,7 @@ class Timeline:
     def _check_ending(self, index: int) -> None:
         """Check that ending sessions are granted nothing, and that each entry continues an end."""
         before = self._ending
-        self._ending = {session.id: session.things for session in self.machine.sessions.ending}
+        self._ending = {session.id: session.size for session in self.machine.sessions.ending}
         self.with_ending += bool(self._ending)
         if not before:
             return

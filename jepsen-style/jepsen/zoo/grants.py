@@ -35,7 +35,12 @@ def _revoke_takes_at_once() -> Off:
 
 def _force_is_forgotten() -> Off:
     return edited(
-        Core, "revoke", ("session.lost(thing)", "session.lost(thing); del session.revoked[token]")
+        Core,
+        "revoke",
+        (
+            "session.remove_grant(owned_key)",
+            "session.remove_grant(owned_key); del session.revoked[token]",
+        ),
     )
 
 

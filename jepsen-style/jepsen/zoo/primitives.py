@@ -150,19 +150,19 @@ def _queue_barged() -> Off:
 
 def _units_outlive() -> Off:
     """The units of a session are not released when it ends."""
-    return replaced(Semaphores, free=lambda self, session, thing, token: None)
+    return replaced(Semaphores, free=lambda self, session, owned_key, token: None)
 
 
 def _one_too_few() -> Off:
     """A round begins without its last session."""
     return replaced(
-        Barriers, _are_there=lambda self, barrier, count: len(barrier.entering) >= count - 1
+        Barriers, _has_waiters=lambda self, barrier, count: len(barrier.entering) >= count - 1
     )
 
 
 def _dead_member_stays() -> Off:
     """A session that has ended is still inside."""
-    return replaced(Barriers, free=lambda self, session, thing, token: None)
+    return replaced(Barriers, free=lambda self, session, owned_key, token: None)
 
 
 def _claimed_twice() -> Off:
@@ -203,10 +203,10 @@ def _turn_skipped() -> Off:
         fifo = self._by_name.get(name)
         if fifo is not None and fifo.queue is not None and len(fifo.queue) > 1:
             first, second = fifo.queue[0], fifo.queue[1]
-            if first.state == second.state == WAITING and second.place is not None:
-                place = fifo.unstand(second)
-                assert place is not None
-                self._core.grant(place, self._accept(second, 1))
+            if first.state == second.state == WAITING and second.entry is not None:
+                entry = fifo.remove_wait(second)
+                assert entry is not None
+                self._core.grant(entry, self._accept(second, 1))
                 return
         settle(self, name)
 
@@ -222,10 +222,10 @@ def _turns_overlap() -> Off:
         fifo = self._by_name.get(name)
         if fifo is not None and fifo.queue is not None and len(fifo.queue) > 1:
             second = fifo.queue[1]
-            if second.state == WAITING and second.place is not None:
-                place = fifo.unstand(second)
-                assert place is not None
-                self._core.grant(place, self._accept(second, 1))
+            if second.state == WAITING and second.entry is not None:
+                entry = fifo.remove_wait(second)
+                assert entry is not None
+                self._core.grant(entry, self._accept(second, 1))
 
     return replaced(Fifos, settle=hasty)
 
@@ -260,14 +260,14 @@ def _slides_twice() -> Off:
 
 def _any_job_token() -> Off:
     """A late worker can still change a job, as with old clients of beanstalkd."""
-    strict = Jobs._not_held_now
+    strict = Jobs._check_token
 
     def lax(self: Jobs, command: Any) -> Any:
         refusal = strict(self, command)
         job = self.store.jobs.get(command.job)
         return refusal if job is None or job.hold is None else None
 
-    return replaced(Jobs, _not_held_now=lax)
+    return replaced(Jobs, _check_token=lax)
 
 
 def _reserved_cancelled() -> Off:
@@ -322,7 +322,7 @@ def _failed_dropped() -> Off:
     def careless(self: JobStore, job: Job) -> bool:
         if not give_up(self, job):
             return False
-        self.step_out(job)
+        self.dequeue(job)
         del self.jobs[job.id]
         return True
 
@@ -331,11 +331,11 @@ def _failed_dropped() -> Off:
 
 def _timed_out_dropped() -> Off:
     """A job whose reservation timed out is deleted."""
-    ran_out = JobStore._ran_out
+    on_ttr = JobStore._on_ttr
 
     def careless(self: JobStore, hold: Hold) -> None:
         job = self.jobs[hold.job]
-        ran_out(self, hold)
+        on_ttr(self, hold)
         if job.id in self.jobs and job.hold is None:
             self.remove(job, "deleted")
 
@@ -343,7 +343,7 @@ def _timed_out_dropped() -> Off:
 
     def init(self: JobStore, core: Core) -> None:
         timers(self, core)
-        kind = next(kind for kind, does in self.timers.items() if does == self._ran_out)
+        kind = next(kind for kind, does in self.timers.items() if does == self._on_ttr)
         self.timers = {**self.timers, kind: lambda hold: careless(self, hold)}
 
     return replaced(JobStore, __init__=init)
@@ -356,7 +356,7 @@ def _keys_of_jobs_ignored() -> Off:
 
 def _dead_keep_jobs() -> Off:
     """The reservations of a session that ended remain until they time out."""
-    return replaced(Jobs, free=lambda self, session, thing, token: None)
+    return replaced(Jobs, free=lambda self, session, owned_key, token: None)
 
 
 # Tasks.
@@ -393,9 +393,9 @@ def _dead_keep_tasks() -> Off:
     """When a session ends, only its place as a worker is released."""
     free = Tasks.free
 
-    def forgetful(self: Tasks, session: Session, thing: Owned, token: int) -> None:
-        if not thing[2]:
-            free(self, session, thing, token)
+    def forgetful(self: Tasks, session: Session, owned_key: Owned, token: int) -> None:
+        if not owned_key[2]:
+            free(self, session, owned_key, token)
 
     return replaced(Tasks, free=forgetful)
 

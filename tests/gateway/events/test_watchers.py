@@ -15,7 +15,7 @@ from coterie.api.schema.levels import LEVEL
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
 from coterie.gateway.events.watchers import NOTIFY_EVERY_S, Hub, Watcher
 from coterie.machine.kernel.entry import LogEntry
-from coterie.machine.kernel.events import Event, EventLog, path_of, thing_at
+from coterie.machine.kernel.events import Event, EventLog, object_at, path_of
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
 from coterie.wire import snapshot
@@ -258,7 +258,7 @@ def test_events_have_paths_of_the_api(
 ) -> None:
     """And paths can be converted back."""
     assert Event("granted", kind, name, more=more).path == path
-    assert thing_at(path_of(kind, name)) == (kind, name)
+    assert object_at(path_of(kind, name)) == (kind, name)
 
 
 @pytest.mark.parametrize("number", range(8))

@@ -106,14 +106,14 @@ def test_agrees_with_a_sorted_list(rng: random.Random) -> None:
     armed: list[tuple[int, Timer]] = []
     now_ms = 0
     for order in range(3000):
-        dice = rng.random()
-        if dice < 0.4:
+        draw = rng.random()
+        if draw < 0.4:
             timer = Timer(now_ms + rng.randrange(1, 50))
             deadlines.arm(SESSION_ENDS, order, timer)
             armed.append((order, timer))
-        elif dice < 0.7 and armed:
+        elif draw < 0.7 and armed:
             rng.choice(armed)[1].deadline_ms += rng.randrange(30)
-        elif dice < 0.85 and armed:
+        elif draw < 0.85 and armed:
             _, timer = armed.pop(rng.randrange(len(armed)))
             deadlines.disarm(timer)
         else:

@@ -17,7 +17,7 @@ from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssueTicket
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
-from tests.machine.test_all import things
+from tests.machine.test_all import objects
 
 STEP = 3
 
@@ -78,7 +78,7 @@ def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
         assert size(drive, session) == max(0, before - STEP)
     assert drive.machine.core.events[0].what == why
     model.machine.level = 2
-    assert things(drive.machine) == things(model.machine)
+    assert objects(drive.machine) == objects(model.machine)
 
 
 def test_an_ending_session_is_skipped_in_a_queue() -> None:

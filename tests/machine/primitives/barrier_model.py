@@ -45,7 +45,7 @@ class BarrierModel(PrimitiveModel):
 
     def queue(self, name: str, wants: str) -> list[NaiveWait]:
         """Return one wait for each session, by arrival."""
-        return [wait for wait in self.places(name) if wait.wants == wants]
+        return [wait for wait in self.entries(name) if wait.wants == wants]
 
     def is_used(self, name: str) -> bool:
         """Return whether a session is inside or waits to enter."""
@@ -95,7 +95,7 @@ class BarrierModel(PrimitiveModel):
         old = next((wait for wait in queue if wait.session == command.session), None)
         return self.park(seq, command.name, command.session, command.wait_ms, wants, old)
 
-    def thing(self, name: str, wants: object) -> object:
+    def target(self, name: str, wants: object) -> object:
         """A wait to leave gives no position to enter."""
         return (name, wants) if wants == LEAVE else name
 
@@ -136,7 +136,7 @@ class BarrierModel(PrimitiveModel):
         """The queue has no order."""
         return 1
 
-    def too_late(self, wait: NaiveWait) -> Outcome:
+    def on_timeout(self, wait: NaiveWait) -> Outcome:
         """Report the missing sessions, or the number that remain."""
         if wait.wants == LEAVE:
             return BarrierLeft(wait.name, self.inside(wait.name))

@@ -71,7 +71,7 @@ class ModelTicket:
     state: str = "waiting"
     since_ms: int = 0
     token: int = 0
-    heard: int = 0
+    receivers: int = 0
 
 
 @dataclass
@@ -141,7 +141,7 @@ class FifoModel:
         fifo = self.fifo(name)
         assert fifo is not None
         waited_on = any(wait.ticket.fifo == name for wait in self.waits)
-        is_kept = waited_on or (self.line(name) and not fifo.drops)
+        is_kept = waited_on or (self.ordered(name) and not fifo.drops)
         if not fifo.settings[3] or is_kept:
             return None
         return max(0, fifo.used_ms + fifo.settings[3] - self.now_ms)
@@ -152,13 +152,13 @@ class FifoModel:
         """Return the queue with this name."""
         return next((fifo for fifo in self.fifos if fifo.name == name), None)
 
-    def line(self, name: str) -> list[ModelTicket]:
+    def ordered(self, name: str) -> list[ModelTicket]:
         """Return the tickets of a queue, oldest first."""
         return sorted((t for t in self.tickets if t.fifo == name), key=lambda t: t.number)
 
     def position(self, ticket: ModelTicket) -> int:
         """Return the position of a ticket, from 1."""
-        return self.line(ticket.fifo).index(ticket) + 1
+        return self.ordered(ticket.fifo).index(ticket) + 1
 
     def holds(self, name: str) -> HoldTimes:
         """Return the hold times, computed from all holds."""
@@ -185,7 +185,7 @@ class FifoModel:
             return 0, len(fifo.holds)
         if not fifo.holds:
             return None, 0
-        mean_ms, first = self.mean_ms(fifo), self.line(ticket.fifo)[0]
+        mean_ms, first = self.mean_ms(fifo), self.ordered(ticket.fifo)[0]
         rest_ms = mean_ms
         if first.state == "accepted":
             rest_ms = max(0, mean_ms - (self.now_ms - first.since_ms))
@@ -204,19 +204,19 @@ class FifoModel:
 
     def notify(self, ticket: ModelTicket) -> None:
         """Give a ticket its turn."""
-        ticket.state, ticket.since_ms, ticket.heard = "notified", self.now_ms, 0
+        ticket.state, ticket.since_ms, ticket.receivers = "notified", self.now_ms, 0
         ticket.token = self.next_token()
 
-    def accept(self, ticket: ModelTicket, told: int) -> TurnAccepted:
+    def accept(self, ticket: ModelTicket, receivers: int) -> TurnAccepted:
         """Accept the turn of a ticket."""
-        ticket.state, ticket.since_ms, ticket.heard = "accepted", self.now_ms, told
+        ticket.state, ticket.since_ms, ticket.receivers = "accepted", self.now_ms, receivers
         ticket.token = self.next_token()
         return TurnAccepted(ticket.fifo, ticket.id, ticket.token)
 
     def promote(self) -> None:
         """Give the first ticket of each queue its turn."""
         for fifo in self.fifos:
-            line = self.line(fifo.name)
+            line = self.ordered(fifo.name)
             if line and line[0].state == "waiting":
                 waits = sorted(
                     (w for w in self.waits if w.ticket is line[0]), key=lambda w: w.order
@@ -245,7 +245,7 @@ class FifoModel:
         fifo.used_ms = self.now_ms
         self.tickets.remove(ticket)
 
-    def tell(self, ticket: ModelTicket, outcome: Outcome) -> None:
+    def resolve(self, ticket: ModelTicket, outcome: Outcome) -> None:
         """End all waits for a ticket with an outcome."""
         for wait in sorted(self.waits, key=lambda w: w.order):
             if wait.ticket is ticket:
@@ -269,12 +269,12 @@ class FifoModel:
         fifo = self.fifo(command.fifo)  # type: ignore[attr-defined]
         if fifo is None:
             return FifoNotFound(command.fifo)  # type: ignore[attr-defined]
-        line = self.line(fifo.name)
+        line = self.ordered(fifo.name)
         if isinstance(command, DeleteFifo):
             if line and not command.force:
                 return FifoInUse(fifo.name, len(line))
             for ticket in line:
-                self.tell(ticket, FifoNotFound(fifo.name))
+                self.resolve(ticket, FifoNotFound(fifo.name))
                 self.tickets.remove(ticket)
             self.fifos.remove(fifo)
             return FifoDeleted(fifo.name, len(line))
@@ -288,7 +288,7 @@ class FifoModel:
             return self.wait(seq, fifo, found, command.wait_ms)
         if isinstance(command, LeaveFifo):
             self.remove(found)
-            self.tell(found, TurnDropped(fifo.name, found.id))
+            self.resolve(found, TurnDropped(fifo.name, found.id))
             return FifoLeft(fifo.name, found.id)
         if found.state != "accepted":
             return TurnNotAccepted(fifo.name, found.id, found.state, self.position(found))
@@ -325,7 +325,7 @@ class FifoModel:
         if ticket is not None and ticket.fifo != fifo.name:
             return TurnNotFound(fifo.name, command.ticket)
         if ticket is None:
-            if len(self.line(fifo.name)) >= limits.TICKETS_PER_FIFO_MAX:
+            if len(self.ordered(fifo.name)) >= limits.TICKETS_PER_FIFO_MAX:
                 return QueueFull("tickets of a fifo", limits.TICKETS_PER_FIFO_MAX)
             if len(self.tickets) >= limits.FIFO_TICKETS_MAX:
                 return QueueFull("tickets of fifos", limits.FIFO_TICKETS_MAX)
@@ -343,7 +343,7 @@ class FifoModel:
         """Accept the turn, let the request wait, or refuse."""
         fifo.used_ms = self.now_ms
         if ticket.state == "accepted":
-            ticket.heard += 1
+            ticket.receivers += 1
             return TurnAccepted(fifo.name, ticket.id, ticket.token)
         if ticket.state == "notified":
             return self.accept(ticket, 1)
@@ -359,10 +359,10 @@ class FifoModel:
 
     def return_turn(self, name: str, id: str, token: int) -> Outcome:
         """Return a turn whose receiver was disconnected."""
-        for ticket in self.line(name):
+        for ticket in self.ordered(name):
             if (ticket.id, ticket.state, ticket.token) == (id, "accepted", token):
-                ticket.heard -= 1
-                if ticket.heard == 0:
+                ticket.receivers -= 1
+                if ticket.receivers == 0:
                     self.notify(ticket)
                     return TurnReturned(name, id, True)
         return TurnReturned(name, id, False)

@@ -148,27 +148,27 @@ class JobModel(PrimitiveModel):
             _, kind, number = min(due)
             fell += kind == 7
             self.meet(kind, number)
-            self.tidy()
+            self.remove_unused()
         for job in self.dated():
             late_ms = self.wall_ms - (job.date_ms or 0)
             if late_ms >= limits.JOB_DATE_MARGIN_MS and fell < limits.JOBS_DUE_PER_ENTRY_MAX:
                 fell += 1
                 if job.due_ms is not None:
                     job.due_ms = self.time_ms - late_ms
-                self.stand(job, 0)
+                self.enqueue(job, 0)
                 self.hand_out([job.tube])
-                self.tidy()
+                self.remove_unused()
         for seq, command in commands:
             freed: list[str] = []
             answer = self.answer(seq, command, freed)
             self.outcomes.append((seq, answer))
             self.hand_out(freed)
-            self.tidy()
+            self.remove_unused()
         return self.outcomes
 
     def heads(self) -> list[ModelJob]:
         """Return the first delayed job of each tube."""
-        lines = [self.line(name, "delayed") for name in self.tubes]
+        lines = [self.ordered(name, "delayed") for name in self.tubes]
         return [line[0] for line in lines if line]
 
     def due(self) -> list[tuple[int, int, int]]:
@@ -193,7 +193,7 @@ class JobModel(PrimitiveModel):
             self.hand_out(self.end(session))
         elif kind == 2:
             (wait,) = (w for w in self.waits if w.order == number)
-            self.tell(wait, Reserved(()))
+            self.resolve(wait, Reserved(()))
             self.left(wait)
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
@@ -236,7 +236,7 @@ class JobModel(PrimitiveModel):
             (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.came_from is None), None
         )
 
-    def line(self, tube: str, state: str) -> list[ModelJob]:
+    def ordered(self, tube: str, state: str) -> list[ModelJob]:
         """Return the jobs of a tube in one state, in order."""
         found = [job for job in self.jobs if (job.tube, job.state) == (tube, state)]
         return sorted(found, key=lambda job: job.rank)
@@ -245,17 +245,17 @@ class JobModel(PrimitiveModel):
         """Return the waiters of a tube, in order."""
         return sorted((w for w in self.waits if tube in w.wants[0]), key=lambda w: w.arrival)
 
-    def gives(self, tube: str) -> bool:
+    def is_available(self, tube: str) -> bool:
         """Return whether it has a job for a waiter."""
         known = self.tubes.get(tube)
-        return known is not None and known.resumes_ms is None and bool(self.line(tube, "ready"))
+        return known is not None and known.resumes_ms is None and bool(self.ordered(tube, "ready"))
 
     def size(self, job: ModelJob) -> int:
         """Return the size of the body and of the texts of the last error."""
         error = "" if job.error is None else job.error.type + job.error.message
         return len(job.body) + len(error.encode())
 
-    def things(self, session: str) -> int:
+    def session_size(self, session: str) -> int:
         """Return the number of objects that a session holds or waits for."""
         jobs = sum(job.session == session for job in self.jobs)
         waits = sum(wait.session == session for wait in self.waits)
@@ -267,13 +267,13 @@ class JobModel(PrimitiveModel):
         if tube is None:
             return None
         queue = self.queue(name)
-        ready = self.line(name, "ready")
+        ready = self.ordered(name, "ready")
         return TubeView(
             tube=name,
             ready=len(ready),
-            delayed=len(self.line(name, "delayed")),
-            reserved=len(self.line(name, "reserved")),
-            buried=len(self.line(name, "buried")),
+            delayed=len(self.ordered(name, "delayed")),
+            reserved=len(self.ordered(name, "reserved")),
+            buried=len(self.ordered(name, "buried")),
             urgent=sum(job.priority < 1024 for job in ready),
             waiting=len(queue),
             total_jobs=tube.total,
@@ -328,7 +328,7 @@ class JobModel(PrimitiveModel):
             self.tubes[name] = ModelTube(self.made)
         return self.tubes[name]
 
-    def tidy(self) -> None:
+    def remove_unused(self) -> None:
         """Remove unused tubes."""
         for name, tube in list(self.tubes.items()):
             has_jobs = any(job.tube == name for job in self.jobs)
@@ -343,7 +343,7 @@ class JobModel(PrimitiveModel):
         date_ms = self.wall_ms + command.delay_ms
         return command.delay_ms, date_ms if command.counts_downtime else None
 
-    def stand(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
+    def enqueue(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
         """Make a job ready or delayed."""
         job.date_ms = date_ms if delay_ms > 0 else None
         job.session, job.token = None, 0
@@ -368,7 +368,7 @@ class JobModel(PrimitiveModel):
                 job.came_from, job.letter, job.tube = job.tube, None, letter.tube
                 self.tube(letter.tube).total += 1
                 delay_ms = 0
-        self.stand(job, delay_ms, date_ms)
+        self.enqueue(job, delay_ms, date_ms)
 
     def reserve(self, job: ModelJob, session: str, hold_ms: int | None = None) -> Reservation:
         """Reserve a job."""
@@ -396,10 +396,15 @@ class JobModel(PrimitiveModel):
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes."""
         if session:
-            limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.things(session)))
+            limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.session_size(session)))
         taken: list[Reservation] = []
         while len(taken) < limit:
-            ready = [job for name in tubes if self.gives(name) for job in self.line(name, "ready")]
+            ready = [
+                job
+                for name in tubes
+                if self.is_available(name)
+                for job in self.ordered(name, "ready")
+            ]
             if not ready:
                 break
             best = min(ready, key=lambda job: job.rank)
@@ -426,7 +431,7 @@ class JobModel(PrimitiveModel):
 
     def hand_out(self, names: list[str]) -> None:
         for name in names:
-            while self.gives(name) and (queue := self.queue(name)):
+            while self.is_available(name) and (queue := self.queue(name)):
                 wait = queue[0]
                 tubes, limit, hold_ms = wait.wants
                 if wait.session:
@@ -436,9 +441,9 @@ class JobModel(PrimitiveModel):
                         names.extend(self.end(session))
                         continue
                 taken = self.take(tubes, limit, wait.session, hold_ms)
-                self.tell(wait, Reserved(taken))
+                self.resolve(wait, Reserved(taken))
 
-    def thing(self, _: str, wants: Any) -> object:
+    def target(self, _: str, wants: Any) -> object:
         """Return all tubes; an entry in one queue is one in all of them."""
         return wants[0]
 
@@ -458,17 +463,17 @@ class JobModel(PrimitiveModel):
             return self.reserve_some(seq, command)
         if isinstance(command, KickTube):
             name = command.tube
-            line = self.line(name, "buried") or self.line(name, "delayed")
+            line = self.ordered(name, "buried") or self.ordered(name, "delayed")
             kicked = line[: min(command.bound, self.kicks_left)]
             self.kicks_left -= len(kicked)
             for job in kicked:
                 job.kicks += 1
-                self.stand(job, 0)
+                self.enqueue(job, 0)
             freed.append(name)
             return TubeKicked(name, len(kicked), len(line) - len(kicked))
         if isinstance(command, PurgeTube):
             states = ("ready", "delayed", "reserved", "buried")
-            found = [job for state in states for job in self.line(command.tube, state)]
+            found = [job for state in states for job in self.ordered(command.tube, state)]
             found = [job for job in found if command.state in {None, job.state}]
             purged = found[: self.purges_left]
             self.purges_left -= len(purged)
@@ -522,7 +527,7 @@ class JobModel(PrimitiveModel):
             command.dead_letter,
         )
         self.tube(command.tube).total += 1
-        self.stand(job, delay_ms, date_ms)
+        self.enqueue(job, delay_ms, date_ms)
         self.jobs.append(job)
         freed.append(job.tube)
         return JobPut(job.id, job.tube, job.state)
@@ -534,7 +539,7 @@ class JobModel(PrimitiveModel):
         found = self.find(session)
         if found is None:
             return None, self.nobody(session)
-        if self.things(session) + 1 > limits.OWNED_PER_SESSION_MAX:
+        if self.session_size(session) + 1 > limits.OWNED_PER_SESSION_MAX:
             return None, QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         return found, None
 
@@ -587,7 +592,7 @@ class JobModel(PrimitiveModel):
         was_ready = job.state == "ready"
         if not was_ready:
             job.kicks += 1
-            self.stand(job, 0)
+            self.enqueue(job, 0)
             freed.append(job.tube)
         return JobKicked(job.id, job.tube, not was_ready)
 
@@ -625,11 +630,11 @@ class JobModel(PrimitiveModel):
         elif isinstance(command, BuryJob):
             job.buries += 1
             self.burials += 1
-            self.stand(job, 0)
+            self.enqueue(job, 0)
             job.state, job.at = "buried", self.burials
         else:
             job.attempts -= 1
-            self.stand(job, 0)
+            self.enqueue(job, 0)
         freed.append(job.tube)
         return JobMoved(job.id, job.tube, job.state)
 
@@ -650,7 +655,7 @@ class JobModel(PrimitiveModel):
             return self.nobody(session)
         mine = [name for name, tube in self.tubes.items() if session in tube.keepers]
         new = [name for name in dict.fromkeys(command.keep) if name not in mine]
-        if self.things(session) + len(new) > limits.OWNED_PER_SESSION_MAX:
+        if self.session_size(session) + len(new) > limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         if len({*self.tubes, *new}) > max(limits.TUBES_MAX, len(self.tubes)):
             return QueueFull("tubes", limits.TUBES_MAX)

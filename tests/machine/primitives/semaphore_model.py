@@ -82,13 +82,13 @@ class SemaphoreModel(PrimitiveModel):
         """Units of all grants."""
         return sum(g.units for g in self.holders(name))
 
-    def line(self, name: str) -> list[NaiveWait]:
+    def ordered(self, name: str) -> list[NaiveWait]:
         """Return the waiters in queue order; `wants` is (units, priority, note)."""
-        return sorted(self.places(name), key=lambda w: (w.wants[1], w.arrival))
+        return sorted(self.entries(name), key=lambda w: (w.wants[1], w.arrival))
 
     def ahead(self, name: str, priority: int, arrival: int) -> int:
         """Return the number of waiters ahead of (priority, arrival)."""
-        return sum((w.wants[1], w.arrival) < (priority, arrival) for w in self.line(name))
+        return sum((w.wants[1], w.arrival) < (priority, arrival) for w in self.ordered(name))
 
     def is_impossible(self, name: str, units: int) -> bool:
         """Return whether the units exceed the limit of a semaphore that is not closed."""
@@ -112,7 +112,7 @@ class SemaphoreModel(PrimitiveModel):
             holder=holder,
             held_for_ms=held_for_ms,
             holder_token=token,
-            queue_length=sum(w.arrival != arrival for w in self.line(name)),
+            queue_length=sum(w.arrival != arrival for w in self.ordered(name)),
             position=1 + self.ahead(name, priority, arrival),
             holder_note=next((g.note for g in self.holders(name)), None),
         )
@@ -126,7 +126,7 @@ class SemaphoreModel(PrimitiveModel):
     def position(self, wait: NaiveWait) -> int:
         return 1 + self.ahead(wait.name, wait.wants[1], wait.arrival)
 
-    def too_late(self, wait: NaiveWait) -> Outcome:
+    def on_timeout(self, wait: NaiveWait) -> Outcome:
         units, priority, _ = wait.wants
         return self.full(wait.name, units, priority, wait.arrival)
 
@@ -140,21 +140,21 @@ class SemaphoreModel(PrimitiveModel):
 
     def hand_out(self, names: list[str]) -> None:
         for name in names:
-            while name in self.limits and (line := self.line(name)):
-                place = line[0]
-                units, _, note = place.wants
+            while name in self.limits and (line := self.ordered(name)):
+                entry = line[0]
+                units, _, note = entry.wants
                 fits = self.held(name) + units <= self.limits[name]
                 if not fits and not self.is_impossible(name, units):
                     break
-                session = self.find(place.session)
+                session = self.find(entry.session)
                 assert session is not None
                 if session.ends_ms <= self.time_ms:
                     names.extend(self.end(session))
                 elif fits:
-                    self.tell_place(place.arrival, self.grant(name, session.id, units, note))
+                    self.tell_place(entry.arrival, self.grant(name, session.id, units, note))
                 else:
                     outcome = SemaphoreTooSmall(name, units, self.limits[name])
-                    self.tell_place(place.arrival, outcome)
+                    self.tell_place(entry.arrival, outcome)
 
     def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
         if isinstance(command, SetSemaphore):
@@ -193,16 +193,16 @@ class SemaphoreModel(PrimitiveModel):
             previous,
             self.held(name),
             len(self.holders(name)),
-            len(self.line(name)),
+            len(self.ordered(name)),
         )
 
     def delete(self, name: str) -> Outcome:
         """Delete an idle semaphore."""
         if name not in self.limits:
             return SemaphoreNotFound(name)
-        if self.holders(name) or self.line(name):
+        if self.holders(name) or self.ordered(name):
             oldest = self.oldest(name)
-            return SemaphoreInUse(name, len(self.holders(name)), len(self.line(name)), *oldest)
+            return SemaphoreInUse(name, len(self.holders(name)), len(self.ordered(name)), *oldest)
         del self.limits[name]
         return SemaphoreDeleted(name)
 
@@ -244,6 +244,6 @@ class SemaphoreModel(PrimitiveModel):
                     self.expires_in_ms(w),
                     w.wants[2],
                 )
-                for w in self.line(name)
+                for w in self.ordered(name)
             ),
         )

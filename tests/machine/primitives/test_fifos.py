@@ -509,8 +509,8 @@ class TestReading:
         drive = fifo("a", "b", "c")
         token = accept(drive, "a", now_ms=10)
         drive.ask(AwaitTurn("q", "c", 500))
-        (place,) = drive.machine.fifos.places()
-        ahead = list(drive.machine.fifos.blockers("q", "", place))
+        (entry,) = drive.machine.fifos.entries()
+        ahead = list(drive.machine.fifos.blockers("q", "", entry))
         assert ahead == [Blocker(None, token, 10, None), Blocker(None, None, 0, 2)]
         assert len(list(drive.machine.fifos.blockers("q", "", None))) == 3
         assert list(drive.machine.fifos.blockers("p", "", None)) == []
@@ -545,7 +545,7 @@ class TestChecks:
         before = list(drive.machine.dump())
         check = drive.machine.fifos.checks[type(command)]
         refusal = check.refusal(command)
-        assert check.thing(command) == ("fifo", command.fifo)
+        assert check.target(command) == ("fifo", command.fifo)
         assert list(drive.machine.dump()) == before
         outcome = drive.one(command)
         if refusal is None:

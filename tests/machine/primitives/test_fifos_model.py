@@ -67,14 +67,14 @@ class FifoWalk:
     def command(self) -> Command:
         """Return a random command."""
         rng = self.rng
-        dice = rng.random()
+        draw = rng.random()
         name = rng.choice(NAMES)
-        if dice < 0.10:
+        if draw < 0.10:
             settings = SETTINGS[rng.choice((NAMES.index(name), 2))]
             return CreateFifo(name, *settings, drops_tickets=self.seq % 3 == 0)
-        if dice < 0.11:
+        if draw < 0.11:
             return DeleteFifo(name, rng.random() < 0.5)
-        if dice < 0.33 or not self.tickets:
+        if draw < 0.33 or not self.tickets:
             self.tickets = [*self.tickets, (name, f"t{self.seq}")][-8:]
             own = [rng.choice((None, None, None, 0, 25)) for _ in range(3)]
             if rng.random() < 0.7:
@@ -85,18 +85,18 @@ class FifoWalk:
         name, ticket = rng.choice(self.tickets)
         if rng.random() < 0.03:
             name = rng.choice(NAMES)
-        if dice < 0.38 and self.parked:
+        if draw < 0.38 and self.parked:
             return Abandon(rng.choice(self.parked))
-        if dice < 0.55 and self.turns:
+        if draw < 0.55 and self.turns:
             turn = rng.choice(self.turns[-2:])
             token = rng.choice((None, turn.token, turn.token, turn.token - 1))
             return FinishTurn(turn.fifo, turn.ticket, token)
-        if dice < 0.62 and self.turns:
+        if draw < 0.62 and self.turns:
             turn = rng.choice(self.turns[-3:])
             return ReturnTurn(turn.fifo, turn.ticket, turn.token - (rng.random() < 0.1))
-        if dice < 0.66:
+        if draw < 0.66:
             return LeaveFifo(name, ticket)
-        if dice < 0.68:
+        if draw < 0.68:
             return FinishTurn(name, ticket)
         return AwaitTurn(name, ticket, rng.choice((0, 5, 30, 80, 1000)))
 
@@ -127,7 +127,7 @@ def same_views(machine: Machine, model: FifoModel) -> None:
     assert [info.fifo for info in listed(fifos, now_ms)] == sorted(f.name for f in model.fifos)
     assert machine.counts().fifo_tickets == len(model.tickets)
     for info in listed(fifos, now_ms):
-        line = model.line(info.fifo)
+        line = model.ordered(info.fifo)
         assert info.length == len(line)
         assert info.hold_times == model.holds(info.fifo)
         assert info.destroyed_in_ms == model.destroyed_in_ms(info.fifo)
@@ -211,7 +211,7 @@ def test_the_invariants_of_a_fifo(number: int, seed: int) -> None:
             found = machine.fifos.turns(info.fifo, machine.now_ms)
             turns = [*found.values()]
             assert [turn.state == "waiting" for turn in turns] == [
-                place > 0 for place in range(len(turns))
+                entry > 0 for entry in range(len(turns))
             ]
             assert all(turn.waiters == 0 for turn in turns[:1]), "somebody waits for its own turn"
             line = [*found]

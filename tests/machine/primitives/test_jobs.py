@@ -107,7 +107,7 @@ def seen(drive: Drive, job: int) -> JobView:
     return info
 
 
-def told(drive: Drive) -> list[str]:
+def event_types(drive: Drive) -> list[str]:
     """Return the events of the last entry."""
     return [event.what for event in drive.machine.core.events]
 
@@ -252,7 +252,7 @@ class TestReservation:
         assert seen(drive, job).time_left_ms == 1
         drive.at(1000)
         assert (seen(drive, job).state, seen(drive, job).timeouts) == ("ready", 1)
-        assert "timed_out" in told(drive)
+        assert "timed_out" in event_types(drive)
         for command in held_commands(job, token):
             assert drive.one(command) == NotReserved(job, token, "ready")
         (again,) = taken(drive)
@@ -409,7 +409,7 @@ class TestPurge:
             TubePurged("mail", 0, 2),
             TubePurged("pics", 0, 1),
         ]
-        assert told(drive) == ["purged"] * 3
+        assert event_types(drive) == ["purged"] * 3
         assert drive.one(TouchJob(job, token)) == Touched(job, "mail", 60_000)
         assert drive.one(PurgeTube("mail")) == TubePurged("mail", 2, 0)
         # The worker loses its job, and the key can be used again.
@@ -483,7 +483,7 @@ class TestDeadLetter:
         info = seen(drive, 1)
         assert (info.tube, info.state, info.came_from) == ("dead", "ready", "mail")
         assert (info.timeouts, info.key, info.dead_letter) == (2, "k", None)
-        assert told(drive) == ["timed_out", "dead_lettered"]
+        assert event_types(drive) == ["timed_out", "dead_lettered"]
         assert drive.machine.jobs.views.tube("mail", 0) is None
         assert drive.ask(put(key="k"), CancelKey("dead", "k")) == [
             JobPut(2, "mail", "ready"),
@@ -876,9 +876,9 @@ class TestChecks:
     def test_objects_of_an_atomic_batch(self) -> None:
         """A job without a key conflicts with no other command."""
         checks = Machine().jobs.checks
-        assert checks[PutJob].thing(put()) == ()
-        assert checks[PutJob].thing(put(key="1")) != checks[CancelJob].thing(CancelJob(1))
-        assert checks[DeleteJob].thing(DeleteJob(1)) == checks[TouchJob].thing(TouchJob(1, 2))
+        assert checks[PutJob].target(put()) == ()
+        assert checks[PutJob].target(put(key="1")) != checks[CancelJob].target(CancelJob(1))
+        assert checks[DeleteJob].target(DeleteJob(1)) == checks[TouchJob].target(TouchJob(1, 2))
 
 
 def test_blockers_are_earlier_waiters() -> None:
@@ -889,8 +889,8 @@ def test_blockers_are_earlier_waiters() -> None:
     drive.ask(ReserveJobs(MAIL, wait_ms=50), ReserveJobs(MAIL, session, wait_ms=50))
     blockers = list(drive.machine.jobs.blockers("mail", session, None))
     assert [(one.session, one.position) for one in blockers] == [(None, 1), (session, 2)]
-    place = next(p for p in drive.machine.jobs.places() if p.session == session)
-    assert len(list(drive.machine.jobs.blockers("mail", session, place))) == 1
+    entry = next(p for p in drive.machine.jobs.entries() if p.session == session)
+    assert len(list(drive.machine.jobs.blockers("mail", session, entry))) == 1
     assert list(drive.machine.jobs.blockers("none", session, None)) == []
 
 
@@ -1023,16 +1023,16 @@ def test_inconsistent_records_are_refused(
 def test_missing_and_repeated_records_are_refused() -> None:
     rows = plain(busy().machine.dump())
     kinds = {"job counters", "tubes", "jobs", "reservations", "tube places"}
-    for place, row in enumerate(rows):
+    for entry, row in enumerate(rows):
         if row[0] not in kinds:
             continue
         for number in range(len(row[1])):
             if row[0] == "jobs" and number in {0, 3, 4, 6}:
                 continue  # Some missing jobs cannot be detected, because no other record refers to them.
             less, more = copy.deepcopy(rows), copy.deepcopy(rows)
-            del less[place][1][number]
+            del less[entry][1][number]
             less[-1][1] -= 1
-            more[place][1].append(more[place][1][number])
+            more[entry][1].append(more[entry][1][number])
             more[-1][1] += 1
             for wrong in (less, more):
                 with pytest.raises(ValueError, match="invalid snapshot"):

@@ -74,10 +74,10 @@ class Walk:
     def entry(self, next_deadline_ms: int | None) -> list[tuple[int, Command]]:
         """The next entry, at `now_ms`: often at, just before or just after the next deadline."""
         rng = self.rng
-        dice = rng.random()
-        if next_deadline_ms is not None and dice < 0.3:
+        draw = rng.random()
+        if next_deadline_ms is not None and draw < 0.3:
             self.now_ms = max(self.now_ms, next_deadline_ms + rng.choice((-1, 0, 0, 1)))
-        elif dice < 0.95:
+        elif draw < 0.95:
             self.now_ms += rng.choice((0, 0, 1, 4, 15))
         else:
             self.now_ms += 150
@@ -92,17 +92,17 @@ class Walk:
 
     def command(self) -> Command:
         rng = self.rng
-        dice = rng.random()
-        if dice < 0.06 or not self.sessions:
+        draw = rng.random()
+        if draw < 0.06 or not self.sessions:
             return OpenSession("s", rng.choice((20, 60, 200)))
-        if dice < 0.12:
+        if draw < 0.12:
             return rng.choice((KeepAlive, KeepAlive, CloseSession))(rng.choice(self.sessions))
-        if dice < 0.15:
+        if draw < 0.15:
             return Abandon(max(1, self.seq - rng.randrange(1, 6)))
-        if dice < 0.40:
+        if draw < 0.40:
             return self.put()
         session = rng.choice(self.sessions) if rng.random() < 0.5 else None
-        if dice < 0.62:
+        if draw < 0.62:
             tubes = tuple(rng.choices(TUBES, k=rng.choice((1, 1, 2, 3))))
             limit, hold_ms = rng.choice((1, 1, 1, 2, 4)), rng.choice((None, None, 1, 90, 1500))
             return ReserveJobs(tubes, session, limit, rng.choice(WAITS_MS), hold_ms)
@@ -144,10 +144,10 @@ class Walk:
 
     def date(self) -> dict[str, Any]:
         """Return a random wall time for a job, or none."""
-        dice = self.rng.random()
-        if dice < 0.15:
+        draw = self.rng.random()
+        if draw < 0.15:
             return {"at_ms": self.wall_ms() + self.rng.choice((-10, 0, 5, 150, 500))}
-        return {"counts_downtime": dice < 0.4}
+        return {"counts_downtime": draw < 0.4}
 
     def put(self) -> PutJob:
         rng = self.rng
@@ -167,9 +167,9 @@ class Walk:
             **self.date(),
         )
 
-    def read(self, told: list[tuple[int, Outcome]]) -> None:
+    def read(self, responses: list[tuple[int, Outcome]]) -> None:
         """Store ids and tokens from the outcomes."""
-        for _, outcome in told:
+        for _, outcome in responses:
             if isinstance(outcome, SessionOpened):
                 self.sessions = [*self.sessions[-4:], outcome.session]
             elif isinstance(outcome, JobPut):
@@ -230,7 +230,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     for name in names:
         for state in STATES:
             found = views.jobs(name, state, now_ms, limit=100)
-            line = model.line(name, state)
+            line = model.ordered(name, state)
             assert found == [
                 model.job_info(job, info.entry) for job, info in zip(line, found, strict=True)
             ]
@@ -254,11 +254,11 @@ def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
         made = walk.entry(machine.next_deadline_ms())
-        told = applied(machine, index, walk, made)
+        responses = applied(machine, index, walk, made)
         model.wall_ms = walk.wall_ms()
-        assert told == model.apply(index, walk.now_ms, made)
+        assert responses == model.apply(index, walk.now_ms, made)
         look_the_same(machine, model)
-        walk.read(told)
+        walk.read(responses)
 
 
 @pytest.mark.usefixtures("low_limits")
@@ -268,10 +268,10 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
-        told = applied(machine, index, walk, made)
+        responses = applied(machine, index, walk, made)
         model.wall_ms = walk.wall_ms()
-        assert told == model.apply(index, walk.now_ms, made)
-        walk.read(told)
+        assert responses == model.apply(index, walk.now_ms, made)
+        walk.read(responses)
         machine = reloaded(machine)
         look_the_same(machine, model)
 
@@ -283,12 +283,12 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
-        told = applied(steady, index, walk, made)
-        assert applied(moved, index, walk, made) == told
+        responses = applied(steady, index, walk, made)
+        assert applied(moved, index, walk, made) == responses
         assert moved.digest == steady.digest
         assert moved.next_deadline_ms() == steady.next_deadline_ms()
         assert moved.next_wall_ms() == steady.next_wall_ms()
-        walk.read(told)
+        walk.read(responses)
         if index in moves:
             moved = reloaded(moved)
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
@@ -308,11 +308,11 @@ class Invariants:
         self.newest = 0
 
     def look(
-        self, machine: Machine, asked: dict[int, Command], told: list[tuple[int, Outcome]]
+        self, machine: Machine, asked: dict[int, Command], responses: list[tuple[int, Outcome]]
     ) -> None:
         """Check one entry, after it was applied."""
         now_ms, purged = machine.now_ms, 0
-        for seq, outcome in told:
+        for seq, outcome in responses:
             command = asked[seq]
             if isinstance(outcome, JobPut):
                 assert isinstance(command, PutJob)
@@ -365,9 +365,9 @@ def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> No
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         asked |= dict(made)
-        told = applied(machine, index, walk, made)
-        invariants.look(machine, asked, told)
-        walk.read(told)
+        responses = applied(machine, index, walk, made)
+        invariants.look(machine, asked, responses)
+        walk.read(responses)
 
 
 def test_the_walks_cover_every_outcome() -> None:
@@ -377,9 +377,9 @@ def test_the_walks_cover_every_outcome() -> None:
         walk, machine = Walk(walk_rng(0, number)), Machine()
         for index in range(1, ENTRIES + 1):
             made = walk.entry(machine.next_deadline_ms())
-            told = applied(machine, index, walk, made)
-            met.update(type(outcome).__name__ for _, outcome in told)
-            walk.read(told)
+            responses = applied(machine, index, walk, made)
+            met.update(type(outcome).__name__ for _, outcome in responses)
+            walk.read(responses)
     assert met >= {
         "Cancelled",
         "DuplicateKey",

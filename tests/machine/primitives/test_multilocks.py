@@ -342,11 +342,11 @@ def test_blockers_are_reported_for_each_lock() -> None:
     drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=500), now_ms=3)
     session = drive.machine.sessions.get(cid)
     assert session is not None
-    assert session.places is not None
-    (place,) = session.places.values()
+    assert session.entries is not None
+    (entry,) = session.entries.values()
     locks = drive.machine.locks
-    assert list(locks.blockers("a", cid, place)) == [Blocker(bob, None, 2, 1)]
-    assert list(locks.blockers("b", cid, place)) == [
+    assert list(locks.blockers("a", cid, entry)) == [Blocker(bob, None, 2, 1)]
+    assert list(locks.blockers("b", cid, entry)) == [
         Blocker(ann, 4, 1, None),
         Blocker(bob, None, 2, 1),
     ]
@@ -380,7 +380,7 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
 
 
 @pytest.mark.parametrize(
-    ("field", "value", "said"),
+    ("field", "value", "message"),
     [
         (0, "9-no", "9-no"),
         (1, ["b", "a"], "not in order of name"),
@@ -389,12 +389,14 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
         (4, 9, "too large"),
     ],
 )
-def test_a_snapshot_that_contradicts_itself_is_refused(field: int, value: Any, said: str) -> None:
+def test_a_snapshot_that_contradicts_itself_is_refused(
+    field: int, value: Any, message: str
+) -> None:
     """A node does not start with an impossible state."""
     rows = list(waiting().machine.dump())
     (row,) = (row for row in rows if row[0] == "lock multis")
     row[1][0][field] = value
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=message):
         Machine.load(rows)
 
 

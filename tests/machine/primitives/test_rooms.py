@@ -306,7 +306,7 @@ class TestReading:
     def test_sessions_do_not_hold_places(self) -> None:
         """The interface for sessions and waits does nothing, or raises an error."""
         rooms = room(5).machine.rooms
-        assert list(rooms.places()) == []
+        assert list(rooms.entries()) == []
         assert list(rooms.blockers("r", "", None)) == []
         rooms.settle("r")
 
@@ -334,7 +334,7 @@ class TestReading:
         before = list(drive.machine.dump())
         check = drive.machine.rooms.checks[type(command)]
         refusal = check.refusal(command)
-        assert check.thing(command) == ("room", command.room)
+        assert check.target(command) == ("room", command.room)
         assert list(drive.machine.dump()) == before
         outcome = drive.one(command)
         assert (outcome == refusal) == (refusal is not None)

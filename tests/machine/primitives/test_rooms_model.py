@@ -185,8 +185,8 @@ class RoomWalk:
     def command(self) -> Command:
         """Return a random command."""
         rng, name = self.rng, self.rng.choice(NAMES)
-        dice = rng.random()
-        if dice < 0.15:
+        draw = rng.random()
+        if draw < 0.15:
             command: Command = SetRoom(
                 name,
                 rng.choice((1, 2, 3)),
@@ -195,7 +195,7 @@ class RoomWalk:
                 rng.choice((0, 0, 7, 30)),
                 rng.random() < 0.2,
             )
-        elif dice < 0.17:
+        elif draw < 0.17:
             command = DeleteRoom(name)
         else:
             command = JoinRoom(name)
@@ -231,8 +231,8 @@ def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
             for position in range(1, len(room.places) + 1):
                 place = machine.rooms.place(room.name, info.room_token, position, machine.now_ms)
                 assert place is not None
-                told = (place.status, place.ahead, place.eta_ms)
-                assert told == model.place(room, position)
+                response = (place.status, place.ahead, place.eta_ms)
+                assert response == model.place(room, position)
         if walk.rng.random() < 0.05:
             machine = reloaded(machine)
     for room in model.rooms:

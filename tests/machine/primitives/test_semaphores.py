@@ -330,9 +330,9 @@ class TestViews:
         drive.ask(ask(a, 2), now_ms=5)
         drive.ask(ask(b, wait_ms=500), ask(a, wait_ms=500), now_ms=6)
         semaphores = drive.machine.semaphores
-        place = next(p for p in semaphores.places() if p.session == a)
+        entry = next(p for p in semaphores.entries() if p.session == a)
         before = [Blocker(a, 10, 5, None), Blocker(b, None, 6, 1)]
-        assert list(semaphores.blockers("dock", a, place)) == before
+        assert list(semaphores.blockers("dock", a, entry)) == before
         assert list(semaphores.blockers("dock", c, None)) == [*before, Blocker(a, None, 6, 2)]
         assert list(semaphores.blockers("pier", c, None)) == []
 

@@ -45,12 +45,12 @@ class SemaphoreWalk(PrimitiveWalk):
 
     def command(self) -> Command:
         rng, name = self.rng, self.rng.choice(NAMES)
-        dice = rng.random()
-        if dice < 0.1:
+        draw = rng.random()
+        if draw < 0.1:
             return SetSemaphore(name, rng.choice((0, 1, 2, 3, 3, 5, 8)))
-        if dice < 0.11:
+        if draw < 0.11:
             return DeleteSemaphore(name)
-        if dice < 0.45 and self.grants:
+        if draw < 0.45 and self.grants:
             grant = rng.choice(self.grants)
             session = grant.session if rng.random() < 0.9 else self.session()
             token = grant.token if rng.random() < 0.9 else rng.randrange(grant.token + 3)
@@ -87,7 +87,7 @@ def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
             len(model.limits),
             len(model.grants),
         )
-        assert counts.semaphore_waiters == sum(len(model.line(name)) for name in NAMES)
+        assert counts.semaphore_waiters == sum(len(model.ordered(name)) for name in NAMES)
 
 
 @pytest.mark.parametrize("number", WALKS)

@@ -358,9 +358,9 @@ class TestWaiting:
         drive.ask(put())
         assert drive.one(Work(one, "p", None, 500)) == Queued("p", 1)
         assert drive.one(Work(two, "p", None, 500)) == Queued("p", 2)
-        told = drive.ask(put("a"))
-        assert isinstance(told[1], Worked)
-        assert (told[1].session, [task.id for task in told[1].tasks]) == (one, ["a"])
+        responses = drive.ask(put("a"))
+        assert isinstance(responses[1], Worked)
+        assert (responses[1].session, [task.id for task in responses[1].tasks]) == (one, ["a"])
         assert drive.machine.counts().parked == 1
 
     def test_a_holder_does_not_wait(self) -> None:
@@ -377,8 +377,8 @@ class TestWaiting:
         one, two = drive.open(1000, 1000)
         drive.ask(put())
         drive.ask(Work(one, "p", None, 500), Work(two, "p", 1, 500))
-        told = drive.ask(put(*"abcd"))
-        given = [[task.id for task in worked.tasks] for worked in told[1:]]  # type: ignore[attr-defined]
+        responses = drive.ask(put(*"abcd"))
+        given = [[task.id for task in worked.tasks] for worked in responses[1:]]  # type: ignore[attr-defined]
         assert given == [["a", "b"], ["c"]]
 
     def test_a_wait_times_out(self) -> None:
@@ -399,9 +399,9 @@ class TestWaiting:
         drive.ask(put("a"))
         drive.work(one)
         drive.ask(Work(two, "p", None, 500))
-        (told,) = drive.at(100)
-        assert isinstance(told, Worked)
-        assert [task.id for task in told.tasks] == ["a"]
+        (responses,) = drive.at(100)
+        assert isinstance(responses, Worked)
+        assert [task.id for task in responses.tasks] == ["a"]
         assert [what for what, _, _ in drive.events()] == ["left", "lost", "granted"]
 
     def test_a_waiter_that_ends_at_the_same_time_gets_no_task(self) -> None:
@@ -443,10 +443,10 @@ class TestWaiting:
         drive.ask(put())
         drive.ask(Work(session, "p", 1, 500))
         assert drive.one(Work(session, "p", 9, 500)) == Queued("p", 1)
-        told = drive.ask(put("a", "b"))
-        assert told[1] == told[2]
-        assert isinstance(told[1], Worked)
-        assert len(told[1].tasks) == 1
+        responses = drive.ask(put("a", "b"))
+        assert responses[1] == responses[2]
+        assert isinstance(responses[1], Worked)
+        assert len(responses[1].tasks) == 1
 
     def test_the_number_of_waits_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The session does not join the pool."""
@@ -538,8 +538,8 @@ class TestFinish:
         drive.ask(put(replace=True))
         drive.work(two)
         drive.ask(Work(two, "p", None, 500))
-        told, left = drive.ask(LeavePool(two, "p"))
-        assert (told, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
+        responses, left = drive.ask(LeavePool(two, "p"))
+        assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
 
     def test_a_session_and_a_pool_are_required(self) -> None:
         """For all commands. They are checked in this order."""
@@ -855,10 +855,10 @@ class TestSnapshot:
             step.ask(PutTasks("q", (NewTask("n"),)), CloseSession("1-s"))
         assert drive.outcomes == loaded.outcomes
         assert drive.machine.full_digest(cbor.encode) == loaded.machine.full_digest(cbor.encode)
-        assert any(isinstance(told[2], SessionClosed) for told in loaded.outcomes)
+        assert any(isinstance(responses[2], SessionClosed) for responses in loaded.outcomes)
 
     @pytest.mark.parametrize(
-        ("table", "number", "place", "value"),
+        ("table", "number", "column", "value"),
         [
             ("pools", 0, 0, "z"),
             ("pools", 0, 1, -1),
@@ -890,13 +890,13 @@ class TestSnapshot:
         ],
     )
     def test_inconsistent_records_are_refused(
-        self, table: str, number: int, place: int, value: object
+        self, table: str, number: int, column: int, value: object
     ) -> None:
         """The node does not start."""
         rows = plain(busy())
         (row,) = (row for row in rows if row[0] == table)
-        assert row[1][number][place] != value
-        row[1][number][place] = value
+        assert row[1][number][column] != value
+        row[1][number][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
             Machine.load(rows)
 
@@ -922,6 +922,6 @@ def test_blockers_are_holders_and_earlier_waiters() -> None:
         (one, token, None),
         (two, None, 1),
     ]
-    place = list(drive.machine.tasks.places())[1]
-    assert len(list(drive.machine.tasks.blockers("p", three, place))) == 2
+    entry = list(drive.machine.tasks.entries())[1]
+    assert len(list(drive.machine.tasks.blockers("p", three, entry))) == 2
     assert list(drive.machine.tasks.blockers("q", three, None)) == []

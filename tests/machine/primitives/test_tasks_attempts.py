@@ -89,9 +89,9 @@ class TestFailures:
         assert drive.ids(one) == ["b", "c"]
         assert drive.one(Work(two, "p", None, 500)) == Queued("p", 1)
         assert drive.at(99) == []
-        (told,) = drive.at(100)
-        assert isinstance(told, Worked)
-        assert (told.session, [task.id for task in told.tasks]) == (two, ["a"])
+        (responses,) = drive.at(100)
+        assert isinstance(responses, Worked)
+        assert (responses.session, [task.id for task in responses.tasks]) == (two, ["a"])
 
     def test_after_too_many_failures_it_is_not_offered(self) -> None:
         """It is kept, so that operators can inspect it."""
@@ -215,12 +215,12 @@ class TestOnly:
         assert drive.one(Work(one, "p", None, 500, ("a",))) == Queued("p", 1)
         assert drive.one(Work(two, "p", None, 500, ("c", "a"))) == Queued("p", 2)
         assert len(drive.ask(put("b", "d"))) == 1
-        _, told = drive.ask(put("c"))
-        assert isinstance(told, Worked)
-        assert (told.session, [task.id for task in told.tasks]) == (two, ["c"])
-        _, told = drive.ask(put("a"))
-        assert isinstance(told, Worked)
-        assert told.session == one
+        _, responses = drive.ask(put("c"))
+        assert isinstance(responses, Worked)
+        assert (responses.session, [task.id for task in responses.tasks]) == (two, ["c"])
+        _, responses = drive.ask(put("a"))
+        assert isinstance(responses, Worked)
+        assert responses.session == one
 
     def test_there_is_a_limit_to_names(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The limit is for all workers of a pool; a worker may always list fewer than before."""

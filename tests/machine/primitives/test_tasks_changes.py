@@ -49,7 +49,7 @@ class TestTakenAway:
         assert held[0][1] not in after.owned.values()
         assert drive.work(session, limit=0, confirm=True).given_back == held
 
-    @pytest.mark.parametrize("stop", ["release", "finish", "leave", "close", "die", "be told"])
+    @pytest.mark.parametrize("stop", ["release", "finish", "leave", "close", "die", "work"])
     def test_put_again_it_is_not_assigned_until_its_holder_has_stopped(
         self, how: str, stop: str
     ) -> None:
@@ -68,7 +68,7 @@ class TestTakenAway:
             "finish": FinishTasks(one, "p", held),
             "leave": LeavePool(one, "p"),
             "close": CloseSession(one),
-            "be told": Work(one, "p", 0),
+            "work": Work(one, "p", 0),
         }
         if stop == "die":
             drive.at(1000)
@@ -97,9 +97,9 @@ class TestStopping:
         drive.ask(put("a"))
         held = drive.held(one)
         drive.ask(RemoveTask("p", "a"), put("a"), Work(two, "p", None, 500))
-        _, told = drive.ask(ReleaseTasks(one, "p", held))
-        assert isinstance(told, Worked)
-        assert [task.id for task in told.tasks] == ["a"]
+        _, responses = drive.ask(ReleaseTasks(one, "p", held))
+        assert isinstance(responses, Worked)
+        assert [task.id for task in responses.tasks] == ["a"]
 
     def test_clients_of_go_session_lock_finish_by_id_alone(self) -> None:
         """These clients have no tokens: a task that is put again is available at once."""

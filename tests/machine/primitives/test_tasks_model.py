@@ -202,7 +202,7 @@ class Model:
             else:
                 wait = next(w for w in self.waits if w.order == number)
                 share = self.share(wait.pool, wait.session)
-                self.tell(wait, Worked(wait.pool, wait.session, share, (), ()))
+                self.resolve(wait, Worked(wait.pool, wait.session, share, (), ()))
                 self.left(wait)
         while wrong := [
             (task.seen_ms, task.revision, task)
@@ -284,18 +284,18 @@ class Model:
         waits = [wait for wait in self.waits if wait.pool == pool]
         return sorted(waits, key=lambda wait: (wait.arrival, wait.order))
 
-    def places(self, pool: str) -> list[str]:
+    def entries(self, pool: str) -> list[str]:
         """Return the waiting sessions by arrival, without repeats."""
         return list(dict.fromkeys(w.session for w in self.line(pool)))
 
     def works(self, pool: MPool, session: str) -> bool:
         return any(worker == session for _, worker in pool.workers)
 
-    def things(self, session: str) -> int:
+    def session_size(self, session: str) -> int:
         count = sum(self.works(pool, session) for pool in self.pools)
         count += sum(run.session == session for run in self.runs)
         count += sum(stop[2] == session for stop in self.stops)
-        return count + sum(session in self.places(pool.name) for pool in self.pools)
+        return count + sum(session in self.entries(pool.name) for pool in self.pools)
 
     # Changes.
 
@@ -303,7 +303,7 @@ class Model:
         self.token = max(self.token + 1, self.index)
         return self.token
 
-    def tell(self, wait: MWait, outcome: Outcome) -> None:
+    def resolve(self, wait: MWait, outcome: Outcome) -> None:
         self.waits.remove(wait)
         self.outcomes.append(RequestOutcome(wait.request, outcome))
         self.settled.add(wait.request)
@@ -352,7 +352,7 @@ class Model:
             pool.only.pop(session.id, None)
         mine = [w for w in self.waits if w.session == session.id]
         for wait in sorted(mine, key=lambda wait: (wait.arrival, wait.order)):
-            self.tell(wait, SessionExpired(session.id))
+            self.resolve(wait, SessionExpired(session.id))
         return [*(run.task.pool for run in held), *(stop[0] for stop in mine_to_stop)]
 
     def hand_out(self, pools: list[str]) -> None:
@@ -365,10 +365,10 @@ class Model:
                     pools.extend(self.end(session, expired=True))
                     continue
                 mine = [wait for wait in self.line(name) if wait.session == session.id]
-                room = limits.OWNED_PER_SESSION_MAX - self.things(session.id) + 1
+                room = limits.OWNED_PER_SESSION_MAX - self.session_size(session.id) + 1
                 worked = self.give(name, session.id, room, ())
                 for wait in mine:
-                    self.tell(wait, worked)
+                    self.resolve(wait, worked)
 
     def woken(self, name: str) -> MWait | None:
         pool = self.pool(name)
@@ -518,19 +518,19 @@ class Model:
         if isinstance(command, Abandon):
             abandoned = replace(id, seq=command.seq)
             for wait in [w for w in self.waits if w.request == abandoned]:
-                self.tell(wait, Withdrawn())
+                self.resolve(wait, Withdrawn())
                 self.left(wait)
             return Abandoned()
         if isinstance(command, (KeepAlive, CloseSession, Work, LeavePool, ReleaseTasks)):
-            living = self.session(command.session)
-            if living is None:
+            live = self.session(command.session)
+            if live is None:
                 return SessionExpired(command.session)
             if isinstance(command, KeepAlive):
-                living.ends_ms = self.time_ms + living.ttl_ms
-                return SessionRenewed(living.id, living.ttl_ms)
+                live.ends_ms = self.time_ms + live.ttl_ms
+                return SessionRenewed(live.id, live.ttl_ms)
             if isinstance(command, CloseSession):
-                self.freed = self.end(living)
-                return SessionClosed(living.id)
+                self.freed = self.end(live)
+                return SessionClosed(live.id)
         if (
             isinstance(command, FinishTasks)
             and command.session is not None
@@ -562,11 +562,11 @@ class Model:
         if isinstance(command, Work) and not command.confirm:
             self.stopped(stops)
         elif stops and isinstance(command, Work):
-            living = self.session(command.session)
-            assert living is not None
-            living.ends_ms = self.time_ms + living.ttl_ms
-            told = tuple(self.to_stop(stops, command.confirm))
-            return Worked(command.pool, living.id, 0, (), told)
+            live = self.session(command.session)
+            assert live is not None
+            live.ends_ms = self.time_ms + live.ttl_ms
+            response = tuple(self.to_stop(stops, command.confirm))
+            return Worked(command.pool, live.id, 0, (), response)
         if stops and isinstance(command, (FinishTasks, ReleaseTasks)):
             return self.each(command)
         if isinstance(command, LeavePool):
@@ -693,7 +693,7 @@ class Model:
 
     def remove_pool(self, pool: MPool) -> Outcome:
         for wait in self.line(pool.name):
-            self.tell(wait, PoolNotFound(pool.name))
+            self.resolve(wait, PoolNotFound(pool.name))
         mine = sorted((t for t in self.tasks if t.pool == pool.name), key=lambda task: task.id)
         for task in mine:
             self.drop(task)
@@ -705,7 +705,7 @@ class Model:
         assert session is not None
         stops = [stop for stop in self.stops if stop[0] == pool.name and stop[2] == session.id]
         is_new = not self.works(pool, session.id)
-        stands = session.id in self.places(pool.name)
+        stands = session.id in self.entries(pool.name)
         only = pool.only[session.id] if stands else command.only
         free = [
             run
@@ -717,7 +717,7 @@ class Model:
         if parks and len(self.waits) >= limits.PARKED_MAX:
             return QueueFull("parked requests", limits.PARKED_MAX)
         more = is_new + (parks and not stands)
-        if more and self.things(session.id) + more > limits.OWNED_PER_SESSION_MAX:
+        if more and self.session_size(session.id) + more > limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         if is_new and len(pool.workers) >= limits.WORKERS_PER_POOL_MAX:
             return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
@@ -747,13 +747,13 @@ class Model:
             self.waits.append(
                 MWait(pool.name, session.id, until_ms, arrival, self.order, id, since_ms)
             )
-            return Queued(pool.name, self.places(pool.name).index(session.id) + 1)
+            return Queued(pool.name, self.entries(pool.name).index(session.id) + 1)
         given_back = self.to_stop(stops, command.confirm)
         for run in self.surplus(pool, session.id) if pool.give_back else ():
             given_back.append((run.task.id, run.token))
             if not command.confirm:
                 self.let_go(run)
-        room = limits.OWNED_PER_SESSION_MAX - self.things(session.id)
+        room = limits.OWNED_PER_SESSION_MAX - self.session_size(session.id)
         return self.give(pool.name, session.id, room, given_back)
 
     def to_stop(
@@ -786,9 +786,11 @@ class Model:
         self.stopped([s for s in self.stops if (s[0], s[2]) == (pool.name, command.session)])
         if not self.works(pool, command.session):
             return PoolLeft(pool.name, 0)
-        told = Worked(pool.name, command.session, self.share(pool.name, command.session), (), ())
+        response = Worked(
+            pool.name, command.session, self.share(pool.name, command.session), (), ()
+        )
         for wait in [w for w in self.line(pool.name) if w.session == command.session]:
-            self.tell(wait, told)
+            self.resolve(wait, response)
         freed = self.held(pool.name, command.session)
         for run in freed:
             self.let_go(run)
@@ -915,31 +917,31 @@ class Walk:
             return self.answer_to(rng.choice(wanted))
         if self.parked and rng.random() < 0.05:
             return Abandon(rng.choice(self.parked))
-        dice = rng.random()
-        if dice < 0.2:
+        draw = rng.random()
+        if draw < 0.2:
             return self.put(pool)
-        if dice < 0.5:
+        if draw < 0.5:
             limit = rng.choice((None, None, None, 0, 1, 2))
             only = None
             if self.some_are_choosy and rng.random() < 0.6:
                 only = tuple(rng.sample(IDS, rng.choice((0, 1, 3, 5))))
             confirms = rng.random() < 0.5
             return Work(session, pool, limit, rng.choice((0, 0, 20, 100)), only, confirms)
-        if dice < 0.68 and self.held:
+        if draw < 0.68 and self.held:
             return self.done()
-        if dice < 0.72:
+        if draw < 0.72:
             return KeepAlive(session)
-        if dice < 0.74:
+        if draw < 0.74:
             return CloseSession(session)
-        if dice < 0.78:
+        if draw < 0.78:
             return Abandon(rng.choice([*self.parked, max(1, self.seq - 3)]))
-        if dice < 0.81:
+        if draw < 0.81:
             return LeavePool(session, pool)
-        if dice < 0.84:
+        if draw < 0.84:
             return RemoveTask(pool, rng.choice(IDS))
-        if dice < 0.845:
+        if draw < 0.845:
             return RemovePool(pool)
-        if dice < 0.92:
+        if draw < 0.92:
             return PauseTask(pool, rng.choice(IDS), rng.random() < 0.4)
         return RunTask(pool, rng.choice(IDS))
 
@@ -1005,7 +1007,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
             states.count("failed"),
             states.count("delayed"),
         )
-        told = (
+        response = (
             info.cap or 0,
             info.give_back,
             info.task_count,
@@ -1013,7 +1015,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
             info.free_count,
             info.share,
         )
-        assert told == (
+        assert response == (
             pool.cap,
             pool.give_back,
             len(mine),
@@ -1021,7 +1023,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
             free,
             model.share(pool.name),
         )
-        waiting = model.places(pool.name)
+        waiting = model.entries(pool.name)
         assert [(w.session, w.held, w.waiting, w.share) for w in info.sessions] == [
             (s, len(model.held(pool.name, s)), s in waiting, model.share(pool.name, s))
             for _, s in pool.workers
@@ -1058,7 +1060,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
     for session in model.sessions:
         picture_of = machine.sessions.view(session.id, now_ms)
         assert picture_of is not None
-        assert len(picture_of.holds) + len(picture_of.waits) == model.things(session.id)
+        assert len(picture_of.holds) + len(picture_of.waits) == model.session_size(session.id)
 
 
 def schedule_of(view: TaskView) -> Schedule | None:
@@ -1130,8 +1132,10 @@ def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
         index += walk.rng.choice((1, 1, 3))
         batch = walk.batch(machine)
         answers = machine.apply(index, batch)
-        told = [RequestOutcome(answer.request, as_modelled(answer.outcome)) for answer in answers]
-        assert told == model.apply(index, batch)
+        response = [
+            RequestOutcome(answer.request, as_modelled(answer.outcome)) for answer in answers
+        ]
+        assert response == model.apply(index, batch)
         looks_alike(machine, model)
         invariants.look(machine, answers)
         walk.read(answers)

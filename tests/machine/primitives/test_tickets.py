@@ -393,8 +393,8 @@ class TestSessions:
         drive = Drive()
         a, b, c = drive.open(100, 100, 1000, now_ms=0)
         drive.ask(issue(c, "t"), claim(a), claim(b, wait_ms=500), claim(c, wait_ms=500))
-        told: list[Outcome] = drive.at(100)
-        assert told == [SessionExpired(b), claimed("t", c, 6, c)]
+        responses: list[Outcome] = drive.at(100)
+        assert responses == [SessionExpired(b), claimed("t", c, 6, c)]
 
 
 class TestViews:
@@ -441,8 +441,8 @@ class TestViews:
         drive.ask(claim(a), claim(b), now_ms=5)
         drive.ask(claim(c, "t", wait_ms=500), claim(d, "u", wait_ms=500), now_ms=6)
         tickets = drive.machine.tickets
-        place = next(p for p in tickets.places() if p.session == d)
-        assert list(tickets.blockers("lab", d, place)) == [Blocker(b, 21, 5, None)]
+        entry = next(p for p in tickets.entries() if p.session == d)
+        assert list(tickets.blockers("lab", d, entry)) == [Blocker(b, 21, 5, None)]
         assert list(tickets.blockers("lab", "x", None)) == [
             Blocker(a, 20, 5, None),
             Blocker(b, 21, 5, None),
@@ -482,8 +482,8 @@ class TestSnapshots:
             PutTasks("pool", (NewTask("a", b"{}", is_text),)),
         )
         drive.machine = reloaded(drive.machine)
-        told = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
-        claimed, reserved, given = told
+        responses = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
+        claimed, reserved, given = responses
         assert isinstance(claimed, TicketClaimed)
         assert isinstance(reserved, Reserved)
         assert isinstance(given, Worked)

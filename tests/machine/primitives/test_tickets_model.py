@@ -46,15 +46,15 @@ class TicketWalk(PrimitiveWalk):
 
     def command(self) -> Command:
         rng, name, ticket = self.rng, self.rng.choice(NAMES), self.rng.choice(TICKETS)
-        dice = rng.random()
-        if dice < 0.25:
+        draw = rng.random()
+        if draw < 0.25:
             data = rng.choice((None, b"", b"x", b"\xff"))
             is_text = data is not None and data != b"\xff" and rng.random() < 0.5
             refresh = rng.random() < 0.3
             return IssueTicket(self.session(), name, ticket, data, is_text, refresh)
-        if dice < 0.33:
+        if draw < 0.33:
             return RevokeTicket(self.session(), name, ticket, rng.random() < 0.4)
-        if dice < 0.6 and self.claims:
+        if draw < 0.6 and self.claims:
             claim = rng.choice(self.claims)
             session = claim.session if rng.random() < 0.9 else self.session()
             token = claim.token if rng.random() < 0.9 else rng.randrange(claim.token + 3)
@@ -90,7 +90,7 @@ def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
             sum(ticket.claim is not None for ticket in model.tickets),
             sum(ticket.data_bytes for ticket in model.tickets),
         )
-        assert counts.ticket_waiters == sum(len(model.places(name)) for name in NAMES)
+        assert counts.ticket_waiters == sum(len(model.entries(name)) for name in NAMES)
         assert counts.resources == sum(model.exists(name) for name in NAMES)
 
 

@@ -387,9 +387,9 @@ def test_tickets_behave_like_those_of_ticketd(number: int, seed: int) -> None:
             plain.sessions[made.session] = (ttl_ms, now_ms + ttl_ms)
             sessions = [*sessions[-5:], made.session]
         command = any_command(rng, sessions)
-        told = word(command, drive.one(command, now_ms=now_ms))
-        assert told == plain.answer(command), command
-        if told == "gone":
+        response = word(command, drive.one(command, now_ms=now_ms))
+        assert response == plain.answer(command), command
+        if response == "gone":
             sessions = [id for id in sessions if id in plain.sessions]
         if rng.random() < 0.05:
             drive.machine = reloaded(drive.machine)

@@ -62,13 +62,14 @@ class ModelTicket:
     data: bytes | None
     is_text: bool
     claim: tuple[str, int, int] | None = None
-    formers: list[tuple[str, bytes | None, bool]] = field(default_factory=list)
+    previous_issues: list[tuple[str, bytes | None, bool]] = field(default_factory=list)
 
     @property
     def data_bytes(self) -> int:
         """Size of its data, and of the data of previous issues."""
         return sum(
-            len(data or b"") for data in (self.data, *(former[1] for former in self.formers))
+            len(data or b"")
+            for data in (self.data, *(former[1] for former in self.previous_issues))
         )
 
 
@@ -84,7 +85,7 @@ class TicketModel(PrimitiveModel):
 
     def exists(self, resource: str) -> bool:
         """Return whether a resource has tickets or waiters."""
-        return bool(self.of(resource) or self.places(resource))
+        return bool(self.of(resource) or self.entries(resource))
 
     def ticket(self, resource: str, name: str) -> ModelTicket | None:
         """Return one ticket."""
@@ -93,8 +94,8 @@ class TicketModel(PrimitiveModel):
     def ahead(self, resource: str, wanted: str | None, arrival: int) -> int:
         """Return how many claims are served before one that arrived at this time."""
         return sum(
-            place.arrival < arrival and (wanted is None or place.wants[0] in {None, wanted})
-            for place in self.places(resource)
+            entry.arrival < arrival and (wanted is None or entry.wants[0] in {None, wanted})
+            for entry in self.entries(resource)
         )
 
     def none_free(self, resource: str, wanted: str | None, arrival: int) -> NoTicketFree:
@@ -113,7 +114,7 @@ class TicketModel(PrimitiveModel):
             holder=oldest[0] if oldest else None,
             held_for_ms=self.time_ms - oldest[2] if oldest else 0,
             holder_token=oldest[1] if oldest else None,
-            queue_length=sum(place.arrival != arrival for place in self.places(resource)),
+            queue_length=sum(entry.arrival != arrival for entry in self.entries(resource)),
             position=1 + self.ahead(resource, wanted, arrival),
         )
 
@@ -139,7 +140,7 @@ class TicketModel(PrimitiveModel):
     def position(self, wait: NaiveWait) -> int:
         return 1 + self.ahead(wait.name, wait.wants[0], wait.arrival)
 
-    def too_late(self, wait: NaiveWait) -> Outcome:
+    def on_timeout(self, wait: NaiveWait) -> Outcome:
         return self.none_free(wait.name, wait.wants[0], wait.arrival)
 
     def holds(self, session: str) -> list[tuple[int, str, str]]:
@@ -152,19 +153,19 @@ class TicketModel(PrimitiveModel):
         return held
 
     def free(self, session: str) -> list[str]:
-        things = [(t.token, "issued", t) for t in self.tickets if t.issuer == session]
-        things += [
+        session_size = [(t.token, "issued", t) for t in self.tickets if t.issuer == session]
+        session_size += [
             (t.claim[1], "claimed", t)
             for t in self.tickets
             if t.claim is not None and t.claim[0] == session
         ]
         names = []
-        for _, what, ticket in sorted(things, key=lambda thing: thing[0]):
-            there = [former for former in ticket.formers if self.find(former[0])]
+        for _, what, ticket in sorted(session_size, key=lambda target: target[0]):
+            there = [former for former in ticket.previous_issues if self.find(former[0])]
             if what == "issued" and there:
                 ticket.issuer, ticket.data, ticket.is_text = there[-1]
                 ticket.token, ticket.since_ms = self.next_token(), self.time_ms
-                del ticket.formers[ticket.formers.index(there[-1]) :]
+                del ticket.previous_issues[ticket.previous_issues.index(there[-1]) :]
             elif what == "issued":
                 self.tickets.remove(ticket)
             else:
@@ -175,20 +176,20 @@ class TicketModel(PrimitiveModel):
     def hand_out(self, names: list[str]) -> None:
         for name in names:
             while match := self.match(name):
-                ticket, place = match
-                session = self.find(place.session)
+                ticket, entry = match
+                session = self.find(entry.session)
                 assert session is not None
                 if session.ends_ms <= self.time_ms:
                     names.extend(self.end(session))
                 else:
-                    self.tell_place(place.arrival, self.grant(ticket, session.id))
+                    self.tell_place(entry.arrival, self.grant(ticket, session.id))
 
     def match(self, name: str) -> tuple[ModelTicket, NaiveWait] | None:
         """Return the first free ticket with a waiting claim, and the first such claim."""
         for ticket in self.of(name):
-            for place in self.places(name):
-                if ticket.claim is None and place.wants[0] in {None, ticket.name}:
-                    return ticket, place
+            for entry in self.entries(name):
+                if ticket.claim is None and entry.wants[0] in {None, ticket.name}:
+                    return ticket, entry
         return None
 
     def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
@@ -234,11 +235,13 @@ class TicketModel(PrimitiveModel):
             )
             self.tickets.append(ticket)
         elif ticket.issuer != session:
-            ticket.formers.append((ticket.issuer, ticket.data, ticket.is_text))
+            ticket.previous_issues.append((ticket.issuer, ticket.data, ticket.is_text))
             taken_from, ticket.issuer = ticket.issuer, session
             ticket.token, ticket.since_ms = self.next_token(), self.time_ms
-        ticket.formers = [
-            former for former in ticket.formers if former[0] != session and self.find(former[0])
+        ticket.previous_issues = [
+            former
+            for former in ticket.previous_issues
+            if former[0] != session and self.find(former[0])
         ]
         ticket.data, ticket.is_text = command.data, command.is_text
         claimant = None if ticket.claim is None else ticket.claim[0]
@@ -259,9 +262,9 @@ class TicketModel(PrimitiveModel):
                 return self.grant(ticket, session)
         old = None
         if not command.another:
-            for place in self.places(name):
-                if (place.session, place.wants) == (session, (wanted, False)):
-                    old = place
+            for entry in self.entries(name):
+                if (entry.session, entry.wants) == (session, (wanted, False)):
+                    old = entry
         if command.wait_ms == 0:
             arrival = self.arrival(session, name) if old is None else old.arrival
             return self.none_free(name, wanted, arrival)
@@ -292,6 +295,6 @@ class TicketModel(PrimitiveModel):
                 self.time_ms - w.since_ms,
                 self.expires_in_ms(w),
             )
-            for w in self.places(name)
+            for w in self.entries(name)
         ]
         return resource_view(name, tickets, waiters)

@@ -55,10 +55,10 @@ class LevelNotSupported(ValueError):
 
     def __init__(self, level: int | str, *, since: str, newest: int, version: str = "") -> None:
         """Args: since describes the entry or snapshot. newest: level that this version reads."""
-        cure = f"version {version} or newer" if version else "the version of the other nodes"
+        hint = f"version {version} or newer" if version else "the version of the other nodes"
         super().__init__(
             f"this cluster uses level {level} since {since}; this version reads levels {LEAST} to "
-            f"{newest}: install {cure}"
+            f"{newest}: install {hint}"
         )
 
 

@@ -113,7 +113,7 @@ class SessionLock:
         worker = None if pool is None else pool.workers.get(_id_of(number))
         if worker is None:
             return ()
-        return tuple(run.task.handed(run) for run in worker.held.values())
+        return tuple(run.task.assignment(run) for run in worker.held.values())
 
     async def finish_tasks(self, ids: Iterable[str]) -> None:
         """Remove tasks from the pool, whichever session has them; ignore unknown ids."""

@@ -30,7 +30,7 @@ from coterie.machine.explain import (
     explain,
     want_of,
 )
-from coterie.machine.kernel.events import path_of, thing_at
+from coterie.machine.kernel.events import object_at, path_of
 
 PATH_LENGTH_MAX: Final = NAME_BYTES_MAX + 20
 _IN_THE_WAY: Final = (LockHeld, LocksHeld, SemaphoreFull, NoTicketFree, NotYourTurn)
@@ -278,7 +278,7 @@ def _step(edge: Edge, reader: Principal) -> DeadlockStep:
 
 
 def _parse_want(text: str) -> tuple[str, str]:
-    thing = thing_at(text)
+    thing = object_at(text)
     if thing is None or thing[0] == "session":
         wanted = ", ".join(f"/{name}/…" for kind, name in COLLECTIONS.items() if kind != "session")
         raise ValueError(f'"{text[:80]}" is not the path of an object; use one of {wanted}')

@@ -44,7 +44,7 @@ class Core:
         wall_deadlines: timers in ms since 1970, compared with `wall_ms`. They are due after all others.
         arrivals: number of waits that ever began.
         parked: number of current waits.
-        left: positions in queues to which their owners may return.
+        kept_positions: positions in queues to which their owners may return.
         key: Idempotency-Key of the current request.
         answers: outcomes of the current entry so far.
         events: of the current entry so far.
@@ -54,7 +54,7 @@ class Core:
         names: sorted names of all objects, by collection, such as "rooms".
         quotas: how many of them may exist.
         is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
-        unsettled: kind and name of the objects whose waiters may be granted something; see `settle`.
+        dirty: kind and name of the objects whose waiters may be granted something; see `settle`.
     """
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class Core:
         self.wall_ms = 0
         self.arrivals = 0
         self.parked = 0
-        self.left = KeptPositions()
+        self.kept_positions = KeptPositions()
         self.key: str | None = None
         self.headroom = 1
         self.end_budget = math.inf
@@ -80,7 +80,7 @@ class Core:
         self.names: dict[str, Sorted] = {}
         self.quotas = Quotas(self.names)
         self.is_in_atomic_batch = False
-        self.unsettled: deque[tuple[str, str]] = deque()
+        self.dirty: deque[tuple[str, str]] = deque()
 
     def add(self, primitives: Sequence[Primitive]) -> None:
         """Set the primitives. Call this once, first."""
@@ -115,19 +115,19 @@ class Core:
 
     # Sessions.
 
-    def living(self, place: QueueEntry) -> Session | None:
+    def grantable_session(self, entry: QueueEntry) -> Session | None:
         """Return the session of a queue entry if it can be granted something now; else remove the entry.
 
         If it expires at the current time, but other deadlines come first, it is ended here.
         """
-        session = self._owner(place)
+        session = self._owner(entry)
         if not session.is_ending:
             if session.deadline_ms > self.now_ms:
                 return session
             self.end(session, "expired")
         if session.is_ending:
-            session.unstand(place)
-            self._dismiss(session, place)
+            session.remove_wait(entry)
+            self._dismiss(session, entry)
         return None
 
     def holder(self, session_id: str) -> Session:
@@ -136,7 +136,7 @@ class Core:
         assert session is not None, "a grant or a queue entry of a session that has ended"
         return session
 
-    def gone(self, session_id: str) -> SessionExpired | SessionNotFound:
+    def session_refusal(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
         return self.sessions.refusal(session_id)
 
@@ -144,25 +144,22 @@ class Core:
         """Return the refusal of a renewal, for a session with a revocation."""
         return Revoked(session.id, session.revoked_grants(self.at_level(limits.REVOKED_GRANTS_MAX)))
 
-    def no_room(self, session: Session) -> QueueFull | None:
+    def check_session_limit(self, session: Session) -> QueueFull | None:
         """Return the refusal if a session holds and waits for as many objects as it may."""
-        if (
-            session.things + len(session.revoked or ()) + self.headroom
-            > limits.OWNED_PER_SESSION_MAX
-        ):
+        if session.size + len(session.revoked or ()) + self.headroom > limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         return None
 
     def revoke(self, grant: Grant, reason: str | None, *, force: bool = False) -> None:
         """Refuse the renewals of a session until it has released a grant. With `force`, take it now."""
-        session, thing, token, part = grant
-        kind, name, _ = thing
+        session, owned_key, token, part = grant
+        kind, name, _ = owned_key
         if session.revoked is None:
             session.revoked = {}
         if token in session.revoked and not force:
             return
         revoked = RevokedGrant(kind, name, token, reason, part, force)
-        session.revoked[token] = Revocation(revoked, thing)
+        session.revoked[token] = Revocation(revoked, owned_key)
         more = ((PARTS[kind], part),) if part else ()
         self.events.append(
             Event(
@@ -175,9 +172,9 @@ class Core:
             )
         )
         if force:
-            self.primitives[kind].free(session, thing, token)
-            session.lost(thing)
-            self.unsettle(REVOCATION, session.id)
+            self.primitives[kind].free(session, owned_key, token)
+            session.remove_grant(owned_key)
+            self.mark_dirty(REVOCATION, session.id)
 
     def end(self, session: Session, why: str) -> None:
         """End a live session, or begin to if this is too much work for the current entry.
@@ -189,11 +186,11 @@ class Core:
             why: "expired" or "closed".
         """
         session.has_expired = why == "expired"
-        things = session.things
+        size = session.size
         if (
-            things
+            size
             and self.level >= 2
-            and (self.end_budget <= 0 or things > self.at_level(limits.RELEASED_PER_STEP_MAX))
+            and (self.end_budget <= 0 or size > self.at_level(limits.RELEASED_PER_STEP_MAX))
         ):
             self.end_budget -= 1
             self.end_later(session)
@@ -202,7 +199,7 @@ class Core:
                 Event("ending", "session", session.id, session.id, session.token, more)
             )
         else:
-            self.end_budget -= 1 + things
+            self.end_budget -= 1 + size
             self.expiries.disarm(session)
             self._finish(session)
 
@@ -218,8 +215,8 @@ class Core:
         budget = step = self.at_level(limits.RELEASED_PER_STEP_MAX)
         while ending and budget > 0:
             session = ending.popleft()
-            budget -= 1 + session.things
-            if session.things > step:
+            budget -= 1 + session.size
+            if session.size > step:
                 self._release(session, step)
                 ending.append(session)
             else:
@@ -231,42 +228,42 @@ class Core:
 
         In this order, the rest is a valid state: a worker leaves its pool after its wait and its tasks.
         """
-        places = list(islice((session.places or {}).values(), number))
-        for place in places:
-            session.unstand(place)
-            self._dismiss(session, place)
+        entries = list(islice((session.entries or {}).values(), number))
+        for entry in entries:
+            session.remove_wait(entry)
+            self._dismiss(session, entry)
         owned = session.owned
-        for thing, token in list(islice(reversed(owned.items()), number - len(places))):
-            # A primitive may remove grants from the session: a claim ends with its ticket.
-            if thing in owned:
-                self.primitives[thing[0]].free(session, thing, token)
-            if thing in owned:
-                session.lost(thing)
+        for owned_key, token in list(islice(reversed(owned.items()), number - len(entries))):
+            # A primitive may remove grants from the session: a key ends with its ticket.
+            if owned_key in owned:
+                self.primitives[owned_key[0]].free(session, owned_key, token)
+            if owned_key in owned:
+                session.remove_grant(owned_key)
 
     def _finish(self, session: Session) -> None:
         """Remove a session: release its grants in their order, then remove it from queues."""
         self.sessions.remove(session)
         owned, session.owned = session.owned, {}
-        places, session.places = session.places, None
+        entries, session.entries = session.entries, None
         why = "expired" if session.has_expired else "closed"
         self.events.append(Event(why, "session", session.id, session.id, session.token))
-        for thing, token in owned.items():
-            self.primitives[thing[0]].free(session, thing, token)
-        if places is not None:
-            for place in places.values():
-                self._dismiss(session, place)
+        for owned_key, token in owned.items():
+            self.primitives[owned_key[0]].free(session, owned_key, token)
+        if entries is not None:
+            for entry in entries.values():
+                self._dismiss(session, entry)
         if session.revoked:
-            self.unsettle(REVOCATION, session.id)
+            self.mark_dirty(REVOCATION, session.id)
 
-    def _dismiss(self, session: Session, place: QueueEntry) -> None:
+    def _dismiss(self, session: Session, entry: QueueEntry) -> None:
         """Remove an entry that its session no longer lists, and refuse its requests."""
-        self.primitives[place.kind].leave(place)
-        expired = self.gone(session.id)
-        for parked in place.parked.values():
-            self._tell(parked, expired)
+        self.primitives[entry.kind].leave(entry)
+        expired = self.session_refusal(session.id)
+        for parked in entry.parked.values():
+            self._resolve(parked, expired)
 
-    def _owner(self, place: QueueEntry) -> Session:
-        return self.holder(place.session or "")
+    def _owner(self, entry: QueueEntry) -> Session:
+        return self.holder(entry.session or "")
 
     # Waiting.
 
@@ -283,46 +280,46 @@ class Core:
         """Return the arrival of a new queue entry, and since when its owner waits.
 
         They are those of an earlier entry if the owner left it recently, and waited for the same
-        objects. If the request is granted without a wait, call `left.forget`.
+        objects. If the request is granted without a wait, call `kept_positions.forget`.
         """
         owner = session or self.key
-        left = None
-        if owner is not None and self.left.by_owner:
-            left = self.left.find((owner, kind, "\n".join(names)), self.now_ms)
-        if left is None:
+        kept = None
+        if owner is not None and self.kept_positions.by_owner:
+            kept = self.kept_positions.find((owner, kind, "\n".join(names)), self.now_ms)
+        if kept is None:
             return self.next_arrival(), self.now_ms
-        return left.arrival, left.since_ms
+        return kept.arrival, kept.since_ms
 
-    def park(self, place: QueueEntry, wait_ms: int) -> Parked:
+    def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
         """Let the current request wait in a queue entry, for at most `wait_ms`.
 
         The caller has checked `is_full`, and has added a new entry to its queue.
         """
         self.arrivals += 1
         self.parked += 1
-        parked = Parked(self.arrivals, self.now_ms + wait_ms, place)
-        if not place.parked and place.session is not None:
-            self._owner(place).stand(place)
-        self.left.forget(place.arrival)
-        place.parked[parked.order] = parked
+        parked = Parked(self.arrivals, self.now_ms + wait_ms, entry)
+        if not entry.parked and entry.session is not None:
+            self._owner(entry).add_wait(entry)
+        self.kept_positions.forget(entry.arrival)
+        entry.parked[parked.order] = parked
         self.deadlines.arm(WAIT_ENDS, parked.order, parked)
         return parked
 
     def queued(self, parked: Parked) -> Queued:
         """Return the outcome of a request that waits."""
-        return Queued(parked.place.name, self.position(parked.place))
+        return Queued(parked.entry.name, self.position(parked.entry))
 
-    def position(self, place: QueueEntry) -> int:
+    def position(self, entry: QueueEntry) -> int:
         """Return the position of an entry in its queue, from 1."""
-        return self.primitives[place.kind].position(place)
+        return self.primitives[entry.kind].position(entry)
 
-    def grant(self, place: QueueEntry, outcome: Outcome) -> None:
+    def grant(self, entry: QueueEntry, outcome: Outcome) -> None:
         """Resolve all requests that wait in an entry, which has been removed from its queue."""
-        if place.session is not None:
-            self._owner(place).unstand(place)
+        if entry.session is not None:
+            self._owner(entry).remove_wait(entry)
         further = -1
-        for parked in place.parked.values():
-            self._tell(parked, outcome)
+        for parked in entry.parked.values():
+            self._resolve(parked, outcome)
             further += len(parked.requests)
         if further > 0:
             for grant in outcome.granted():
@@ -335,14 +332,14 @@ class Core:
 
     def wait_ended(self, parked: Parked) -> None:
         """Resolve a wait that timed out. If it was the last one of its entry, remove the entry."""
-        self._tell(parked, self.primitives[parked.place.kind].too_late(parked.place))
+        self._resolve(parked, self.primitives[parked.entry.kind].on_timeout(parked.entry))
         self._leave(parked)
 
     def withdraw(self, request_id: RequestId, parked: Parked) -> None:
         """Remove a request whose client is gone, and its wait if no other request shares it."""
         del parked.requests[request_id]
         if not parked.requests:
-            if parked.place.has_effect:
+            if parked.entry.has_effect:
                 # Its Idempotency-Key keeps an outcome.
                 self.wait_ended(parked)
                 return
@@ -351,18 +348,18 @@ class Core:
             self._leave(parked)
 
     def _leave(self, parked: Parked) -> None:
-        place = parked.place
-        del place.parked[parked.order]
-        if not place.parked:
-            if place.keeps_position and (owner := place.session or parked.key) is not None:
-                until_ms = self.now_ms + limits.PLACE_KEPT_MS
-                claim = owner, place.kind, "\n".join(place.names)
-                self.left.add(KeptPosition(claim, place.arrival, place.since_ms, until_ms))
-            if place.session is not None:
-                self._owner(place).unstand(place)
-            self.primitives[place.kind].leave(place)
+        entry = parked.entry
+        del entry.parked[parked.order]
+        if not entry.parked:
+            if entry.keeps_position and (owner := entry.session or parked.key) is not None:
+                until_ms = self.now_ms + limits.POSITION_KEPT_MS
+                key = owner, entry.kind, "\n".join(entry.names)
+                self.kept_positions.add(KeptPosition(key, entry.arrival, entry.since_ms, until_ms))
+            if entry.session is not None:
+                self._owner(entry).remove_wait(entry)
+            self.primitives[entry.kind].leave(entry)
 
-    def _tell(self, parked: Parked, outcome: Outcome) -> None:
+    def _resolve(self, parked: Parked, outcome: Outcome) -> None:
         """Store the outcome for all requests that share a wait."""
         self._unpark(parked)
         for request_id in parked.requests:
@@ -384,13 +381,13 @@ class Core:
 
     # Granting released objects.
 
-    def unsettle(self, kind: str, name: str) -> None:
+    def mark_dirty(self, kind: str, name: str) -> None:
         """Note that waiters for an object may be granted something before the next step."""
-        self.unsettled.append((kind, name))
+        self.dirty.append((kind, name))
 
     def settle(self) -> None:
         """Grant released objects to waiters, until nothing more can be granted."""
-        unsettled = self.unsettled
-        while unsettled:
-            kind, name = unsettled.popleft()
+        dirty = self.dirty
+        while dirty:
+            kind, name = dirty.popleft()
             self.primitives[kind].settle(name)

@@ -58,7 +58,7 @@ def path_of(kind: str, name: str) -> str:
     return f"/{COLLECTIONS[kind]}/{name}"
 
 
-def thing_at(path: str) -> tuple[str, str] | None:
+def object_at(path: str) -> tuple[str, str] | None:
     """Return kind and name of the object at a path; None for an invalid path."""
     empty, _, rest = path.removeprefix("/v1").partition("/")
     collection, _, name = rest.partition("/")

@@ -70,6 +70,6 @@ def bytes_of(id: str) -> bytes | None:
     return number.to_bytes(BYTES) if number < 2 ** (8 * BYTES) else None
 
 
-def seed_of(seconds: int, chance: bytes) -> bytes:
+def seed_of(seconds: int, random_bytes: bytes) -> bytes:
     """Return a seed for `made`, from seconds since 1970 and 8 random bytes."""
-    return ((seconds - EPOCH_S) % 2**32).to_bytes(4) + chance
+    return ((seconds - EPOCH_S) % 2**32).to_bytes(4) + random_bytes

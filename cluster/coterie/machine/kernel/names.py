@@ -47,7 +47,7 @@ class Names:
         """Return the number of names with a prefix that are still in the list. This is slow."""
         return sum(name.startswith(prefix) for name in self._unused)
 
-    def tidy(self) -> None:
+    def compact(self) -> None:
         """Take the removed names out of the list."""
         for name in self._unused:
             self._sorted.remove(name)
@@ -75,7 +75,7 @@ class Names:
         self._count -= 1
         self._unused[name] = None
         if len(self._unused) > _UNUSED_MAX:
-            self.tidy()
+            self.compact()
 
 
 Sorted: TypeAlias = SortedList | SortedDict | Names
@@ -104,7 +104,7 @@ def has_more(names: Sorted, prefix: str, than: int) -> bool:
     if _about(names, prefix) <= than:
         return False
     if isinstance(names, Names):
-        names.tidy()
+        names.compact()
     return _about(names, prefix) > than
 
 

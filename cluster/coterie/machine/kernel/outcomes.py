@@ -44,17 +44,17 @@ class OriginOutcomes:
 
     Attributes:
         boot: number of the node's start.
-        ack: outcomes below it have been dropped, except those in `unheard`.
-        unheard: waits that have ended, with the index of the entry, in order of the index.
+        ack: outcomes below it have been dropped, except those in `undelivered`.
+        undelivered: waits that have ended, with the index of the entry, in order of the index.
     """
 
-    __slots__ = ("ack", "boot", "by_seq", "unheard")
+    __slots__ = ("ack", "boot", "by_seq", "undelivered")
 
     def __init__(self, boot: int, ack: int = 0) -> None:
         self.boot = boot
         self.ack = ack
         self.by_seq: dict[int, Outcome | Parked] = {}
-        self.unheard: OrderedDict[int, int] = OrderedDict()
+        self.undelivered: OrderedDict[int, int] = OrderedDict()
 
     @property
     def has_waits(self) -> bool:
@@ -193,7 +193,7 @@ class RequestMemory:
             return None, []
         if answers.ack < ack:
             _acknowledge(answers, ack)
-        _forget_heard(answers, group.heard)
+        _forget_delivered(answers, group.heard)
         return answers, []
 
     def answer(self, request: RequestId) -> Outcome | Parked | None:
@@ -212,7 +212,7 @@ class RequestMemory:
         answers = self.origins.get(request.node)
         if answers is not None and answers.boot == request.boot and request.seq in answers.by_seq:
             answers.by_seq[request.seq] = outcome
-            answers.unheard[request.seq] = index
+            answers.undelivered[request.seq] = index
 
     def waits_of(self, origin: Origin) -> list[int]:
         """Return the numbers of an origin's requests that wait, in increasing order."""
@@ -343,18 +343,18 @@ def _acknowledge(answers: OriginOutcomes, ack: int) -> None:
         below = [seq for seq in by_seq if seq < ack]
     answers.ack = ack
     for seq in below:
-        if seq in by_seq and seq not in answers.unheard and type(by_seq[seq]) is not Parked:
+        if seq in by_seq and seq not in answers.undelivered and type(by_seq[seq]) is not Parked:
             del by_seq[seq]
 
 
-def _forget_heard(answers: OriginOutcomes, heard: int) -> None:
+def _forget_delivered(answers: OriginOutcomes, heard: int) -> None:
     """Drop the outcomes of waits that the origin has received."""
-    unheard = answers.unheard
-    while unheard:
-        seq, index = next(iter(unheard.items()))
+    undelivered = answers.undelivered
+    while undelivered:
+        seq, index = next(iter(undelivered.items()))
         if index > heard:
             return
-        del unheard[seq]
+        del undelivered[seq]
         if seq < answers.ack:
             del answers.by_seq[seq]
 

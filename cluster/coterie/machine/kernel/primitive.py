@@ -21,7 +21,7 @@ Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
 Refresh: TypeAlias = Callable[[Any], "Outcome | None"]
 """Returns a stored outcome as it is now, for a repeated request; None if its grant has ended."""
 
-Weighed: TypeAlias = Iterator[tuple[int, list[Any]]]
+WeightedRows: TypeAlias = Iterator[tuple[int, list[Any]]]
 """Records of a snapshot with their weights; see `weight_of`."""
 
 
@@ -42,7 +42,7 @@ def row_of(record: type[Record], **paths: str) -> Callable[[object], list[Any]]:
         paths: attributes whose names differ from those of the fields, by field.
     """
     values = attrgetter(*(paths.get(name, name) for name in record.__struct_fields__))
-    return lambda thing: list(values(thing))
+    return lambda live: list(values(live))
 
 
 def weight_of(size: int) -> int:
@@ -62,7 +62,7 @@ class Table(NamedTuple):
 
     kind: str
     record: type[Record]
-    dump: Callable[[], Weighed]
+    dump: Callable[[], WeightedRows]
     load: Callable[[Iterable[Any], Restoring], None]
 
 
@@ -70,7 +70,7 @@ class Check(NamedTuple):
     """How an atomic batch checks a command before it executes any.
 
     Attributes:
-        thing: returns the object that the command is for; empty if it creates a new one. Two commands
+        target: returns the object that the command is for; empty if it creates a new one. Two commands
             of a batch cannot be for the same object.
         refusal: returns the refusal that the command would get now, without changing anything. After
             None, the handler must not refuse it, whatever happens to other objects. Limits must have
@@ -79,13 +79,13 @@ class Check(NamedTuple):
             if quotas limit these bytes.
     """
 
-    thing: Callable[[Any], tuple[str, ...]]
+    target: Callable[[Any], tuple[str, ...]]
     refusal: Callable[[Any], Refusal | None]
     stores: Callable[[Any], tuple[str, int]] | None = None
 
 
-def thing_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
-    """Return `Check.thing` for commands that name their object in this field."""
+def target_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
+    """Return `Check.target` for commands that name their object in this field."""
     name_of = attrgetter(member)
     return lambda command: (kind, name_of(command))
 
@@ -112,7 +112,7 @@ class Grant(NamedTuple):
     """A grant that can be revoked. `part` is the name of its ticket or task; else it is empty."""
 
     session: Session
-    thing: Owned
+    owned_key: Owned
     token: int
     part: str = ""
 
@@ -120,7 +120,7 @@ class Grant(NamedTuple):
 class Primitive:
     """One kind of objects, such as locks.
 
-    The defaults are for objects that sessions neither hold nor wait for. The argument `place` is always
+    The defaults are for objects that sessions neither hold nor wait for. The argument `entry` is always
     an entry that this primitive has created.
 
     Attributes:
@@ -150,7 +150,7 @@ class Primitive:
         Clients may know ids that were assigned after the backup. Tokens are raised by the caller.
         """
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release a grant whose session is ending or has ended, or that is taken by force.
 
         The caller updates the session.
@@ -161,11 +161,11 @@ class Primitive:
         """Iterate over the current grants of an object, for a revocation."""
         raise NotImplementedError
 
-    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
         """Return whether a session still holds a grant, and has not released it."""
-        return session.owned.get(thing) == token
+        return session.owned.get(owned_key) == token
 
-    def leave(self, place: Any) -> None:
+    def leave(self, entry: Any) -> None:
         """Remove an entry from its queue without a grant.
 
         The session no longer lists it, and the caller resolves its waits.
@@ -173,17 +173,17 @@ class Primitive:
         raise NotImplementedError
 
     def settle(self, name: str) -> None:
-        """Grant an object to waiters, as requested by `Core.unsettle`."""
+        """Grant an object to waiters, as requested by `Core.mark_dirty`."""
 
-    def position(self, place: Any) -> int:
+    def position(self, entry: Any) -> int:
         """Return the position of an entry in its queue, from 1; 0 if the queue has no order."""
         raise NotImplementedError
 
-    def too_late(self, place: Any) -> Outcome:
+    def on_timeout(self, entry: Any) -> Outcome:
         """Return the outcome of a wait that timed out. The entry is still in its queue."""
         raise NotImplementedError
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of all queues, in an order that depends only on the state."""
         return iter(())
 
@@ -191,12 +191,12 @@ class Primitive:
         """Return the refusal that a session would get for an object now; None if it would be granted."""
         return None
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders that block a session, then the waiters ahead of it.
 
         It is not called if `refusal` returns None.
 
         Args:
-            place: queue entry of the session; None if it does not wait.
+            entry: queue entry of the session; None if it does not wait.
         """
         return iter(())

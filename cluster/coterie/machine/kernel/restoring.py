@@ -16,7 +16,7 @@ class Restoring:
     """Collects grants and queue entries; after `finish`, their sessions have them in order.
 
     Attributes:
-        places: queue entries by arrival.
+        entries: queue entries by arrival.
     """
 
     def __init__(self, sessions: Sessions, last_token: int, arrivals: int) -> None:
@@ -24,7 +24,7 @@ class Restoring:
         self._last_token = last_token
         self._arrivals = arrivals
         self._tokens: set[int] = set()
-        self.places: dict[int, QueueEntry] = {}
+        self.entries: dict[int, QueueEntry] = {}
 
     def session(self, session_id: str) -> Session:
         """Return the live session with this id.
@@ -37,22 +37,22 @@ class Restoring:
             raise KeyError(session_id)
         return session
 
-    def own(self, session_id: str, thing: Owned, token: int) -> None:
+    def own(self, session_id: str, owned_key: Owned, token: int) -> None:
         """Add a grant."""
         self.token(token)
         owned = self.session(session_id).owned
         must(token not in self._tokens, "two grants have the same token")
-        must(thing not in owned, "a session holds an object twice")
+        must(owned_key not in owned, "a session holds an object twice")
         self._tokens.add(token)
-        owned[thing] = token
+        owned[owned_key] = token
 
-    def stand(self, place: QueueEntry) -> None:
+    def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""
-        must(0 < place.arrival <= self._arrivals, "the arrival of a queue entry is too large")
-        must(place.arrival not in self.places, "two queue entries have the same arrival")
-        if place.session is not None:
-            self.session(place.session)
-        self.places[place.arrival] = place
+        must(0 < entry.arrival <= self._arrivals, "the arrival of a queue entry is too large")
+        must(entry.arrival not in self.entries, "two queue entries have the same arrival")
+        if entry.session is not None:
+            self.session(entry.session)
+        self.entries[entry.arrival] = entry
 
     def token(self, token: int) -> None:
         """Check that a token has been issued."""
@@ -64,9 +64,9 @@ class Restoring:
         for session in self._sessions:
             if len(session.owned) > 1:
                 session.owned = dict(sorted(session.owned.items(), key=lambda grant: grant[1]))
-        for _, place in sorted(self.places.items()):
-            if place.session is not None:
-                self.session(place.session).stand(place)
+        for _, entry in sorted(self.entries.items()):
+            if entry.session is not None:
+                self.session(entry.session).add_wait(entry)
 
 
 def must(condition: bool, otherwise: str) -> None:

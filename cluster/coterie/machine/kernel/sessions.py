@@ -37,7 +37,7 @@ class Revocation(NamedTuple):
     """A grant that a session must release, and its key in `Session.owned` while it holds it."""
 
     grant: RevokedGrant
-    thing: Owned
+    owned_key: Owned
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +52,7 @@ class Session:
         holds_revision: changes with every change of `owned`, and of the units of a grant. If a client
             sees another value than last time, it reads what the session holds: a response may have
             been lost, or something was taken away.
-        places: queue entries of the session by arrival; None if there are none.
+        entries: queue entries of the session by arrival; None if there are none.
         revoked: its revocations by token; None or empty if there are none. Its own token means that the
             whole session is revoked. It cannot be renewed while there is any.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
@@ -73,7 +73,7 @@ class Session:
     remains_until_ms: int = 0
     owned: dict[Owned, int] = field(default_factory=dict)
     holds_revision: int = 0
-    places: dict[int, QueueEntry] | None = None
+    entries: dict[int, QueueEntry] | None = None
     revoked: dict[int, Revocation] | None = None
 
     def renew(self, now_ms: int) -> None:
@@ -92,38 +92,38 @@ class Session:
         return tuple(one.grant for one in islice(revoked.values(), most))
 
     @property
-    def things(self) -> int:
+    def size(self) -> int:
         """Number of objects that the session holds or waits for."""
-        return len(self.owned) + (0 if self.places is None else len(self.places))
+        return len(self.owned) + (0 if self.entries is None else len(self.entries))
 
     def matches(self, text: str) -> bool:
         """Return whether its id, name or meta contains a text, which is in lower case."""
         meta = (self.meta or b"").decode(errors="replace")
         return text in f"{self.id}\n{self.name or ''}\n{meta}".lower()
 
-    def stand(self, place: QueueEntry) -> None:
+    def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""
-        if self.places is None:
-            self.places = {}
-        put_in_order(self.places, place)
+        if self.entries is None:
+            self.entries = {}
+        put_in_order(self.entries, entry)
 
-    def unstand(self, place: QueueEntry) -> None:
+    def remove_wait(self, entry: QueueEntry) -> None:
         """Remove a queue entry."""
-        assert self.places is not None
-        del self.places[place.arrival]
-        if not self.places:
-            self.places = None
+        assert self.entries is not None
+        del self.entries[entry.arrival]
+        if not self.entries:
+            self.entries = None
 
-    def took(self, thing: Owned, token: int) -> None:
+    def add_grant(self, owned_key: Owned, token: int) -> None:
         """Add a grant. A new token for an object that is already held is a new grant."""
-        if self.owned.get(thing) != token:
-            self.owned.pop(thing, None)
-            self.owned[thing] = token
+        if self.owned.get(owned_key) != token:
+            self.owned.pop(owned_key, None)
+            self.owned[owned_key] = token
             self.holds_revision += 1
 
-    def lost(self, thing: Owned) -> None:
+    def remove_grant(self, owned_key: Owned) -> None:
         """Remove a grant."""
-        del self.owned[thing]
+        del self.owned[owned_key]
         self.holds_revision += 1
 
 
@@ -260,18 +260,18 @@ class Sessions:
     ) -> SessionView:
         """Like `view`, with at most `most` grants, and as many queue entries."""
         room = most or limits.SHOWN_MAX
-        owned, places = session.owned, session.places or {}
+        owned, entries = session.owned, session.entries or {}
         first = bisect_right([*owned.values()], token) if token else 0
         holds = [
             SessionHold(kind, name, own, part)
             for (kind, name, part), own in islice(owned.items(), first, first + room)
         ]
-        start = bisect_right([*places], arrival) if arrival else 0
-        entries = [*islice(places.values(), start, start + (most or room - len(holds)))]
+        start = bisect_right([*entries], arrival) if arrival else 0
+        shown = [*islice(entries.values(), start, start + (most or room - len(holds)))]
         following = None
-        if first + len(holds) + start + len(entries) < session.things:
+        if first + len(holds) + start + len(shown) < session.size:
             token = holds[-1].token if holds else token
-            following = f"{token}-{entries[-1].arrival if entries else arrival}"
+            following = f"{token}-{shown[-1].arrival if shown else arrival}"
         return SessionView(
             session=session.id,
             name=session.name,
@@ -282,13 +282,13 @@ class Sessions:
             holds=holds,
             waits=[
                 SessionWait(entry.kind, name, position)
-                for entry in entries
-                for name, position in entry.stands(self._position)
+                for entry in shown
+                for name, position in entry.positions(self._position)
             ],
             holds_revision=session.holds_revision,
             next=following,
             more_holds=len(owned) - first - len(holds),
-            more_waits=len(places) - start - len(entries),
+            more_waits=len(entries) - start - len(shown),
             revoked=session.revoked_grants(room),
         )
 

@@ -57,7 +57,7 @@ class QueueEntry:
         """Whether its requests changed something that a repeat must not change again."""
         return False
 
-    def stands(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
+    def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Return (name, position) for each object.
 
         Args:
@@ -73,13 +73,13 @@ class QueueEntry:
 P = TypeVar("P", bound=QueueEntry)
 
 
-def put_in_order(places: dict[int, P], place: P) -> None:
+def put_in_order(entries: dict[int, P], entry: P) -> None:
     """Add an entry in order of arrival. It is the last one unless its owner has returned."""
-    is_last = not places or next(reversed(places)) < place.arrival
-    places[place.arrival] = place
+    is_last = not entries or next(reversed(entries)) < entry.arrival
+    entries[entry.arrival] = entry
     if not is_last:
-        for arrival in sorted(places):
-            places[arrival] = places.pop(arrival)
+        for arrival in sorted(entries):
+            entries[arrival] = entries.pop(arrival)
 
 
 @final
@@ -97,7 +97,7 @@ class Parked:
 
     order: int
     deadline_ms: int
-    place: QueueEntry
+    entry: QueueEntry
     key: str | None = None
     fingerprint: bytes | None = None
     requests: dict[RequestId, None] = field(default_factory=dict)
@@ -132,35 +132,35 @@ class KeptPositions:
     def __iter__(self) -> Iterator[KeptPosition]:
         return iter(self._by_arrival.values())
 
-    def add(self, left: KeptPosition) -> None:
+    def add(self, kept: KeptPosition) -> None:
         """Add a position. If there are too many, drop the oldest one."""
-        if len(self._by_arrival) >= limits.LEFT_PLACES_MAX:
+        if len(self._by_arrival) >= limits.KEPT_POSITIONS_MAX:
             self.forget(next(iter(self._by_arrival)))
-        self._by_arrival[left.arrival] = left
-        insort(self.by_owner.setdefault(left.owner, []), left.arrival)
+        self._by_arrival[kept.arrival] = kept
+        insort(self.by_owner.setdefault(kept.owner, []), kept.arrival)
 
     def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
         """Return the first position to which this owner can still return."""
         for arrival in self.by_owner.get(owner, ()):
-            left = self._by_arrival[arrival]
-            if left.until_ms > now_ms:
-                return left
+            kept = self._by_arrival[arrival]
+            if kept.until_ms > now_ms:
+                return kept
         return None
 
     def forget(self, arrival: int) -> None:
         """Drop a position, if it is kept: its owner has returned, or was granted the object."""
-        left = self._by_arrival.pop(arrival, None)
-        if left is not None:
-            arrivals = self.by_owner[left.owner]
+        kept = self._by_arrival.pop(arrival, None)
+        if kept is not None:
+            arrivals = self.by_owner[kept.owner]
             arrivals.remove(arrival)
             if not arrivals:
-                del self.by_owner[left.owner]
+                del self.by_owner[kept.owner]
 
     def forget_old(self, now_ms: int) -> None:
         """Drop expired positions, at most a fixed number per log entry."""
         if not self._by_arrival:
             return
-        for _ in range(limits.LEFT_PLACES_FORGOTTEN_PER_ENTRY_MAX):
+        for _ in range(limits.POSITIONS_FORGOTTEN_PER_ENTRY_MAX):
             oldest = next(iter(self._by_arrival.values()), None)
             if oldest is None or oldest.until_ms > now_ms:
                 return

@@ -33,7 +33,7 @@ from coterie.api.access import (
 from coterie.api.schema.base import Outcome, QueueFull
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.primitive import Primitive, Record, Table, Weighed
+from coterie.machine.kernel.primitive import Primitive, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, must
 
 
@@ -167,7 +167,7 @@ class Access(Primitive):
 
     # Snapshots.
 
-    def _dump_roles(self) -> Weighed:
+    def _dump_roles(self) -> WeightedRows:
         for role, rights in self.roles.names.items():
             yield 1 + len(rights), [role, list(rights)]
 
@@ -176,7 +176,7 @@ class Access(Primitive):
             must(record.role not in self.roles.names, "two roles have one name")
             self.roles.names[record.role] = record.rights
 
-    def _dump_tokens(self) -> Weighed:
+    def _dump_tokens(self) -> WeightedRows:
         for token in self.tokens.names.values():
             yield 1, msgspec.to_builtins(token)
 
@@ -185,7 +185,7 @@ class Access(Primitive):
             must(record.id not in self.tokens.names, "two tokens have one id")
             self.tokens.names[record.id] = record
 
-    def _dump_quotas(self) -> Weighed:
+    def _dump_quotas(self) -> WeightedRows:
         for objects, limit in self.quotas.names.items():
             yield 1, [objects, limit]
 

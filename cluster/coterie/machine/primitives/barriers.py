@@ -41,7 +41,7 @@ from coterie.machine.kernel.primitive import (
     Primitive,
     Record,
     Table,
-    Weighed,
+    WeightedRows,
     row_of,
 )
 from coterie.machine.kernel.restoring import Restoring, must
@@ -150,7 +150,7 @@ class Barriers(Primitive):
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         barrier = self._by_name.get(name)
         if barrier is None:
             if (refusal := core.full("barriers", BARRIERS_MAX, name)) is not None:
@@ -162,12 +162,12 @@ class Barriers(Primitive):
         if member is not None and not member.has_left:
             core.granted_again(member.token)
             return BarrierEntered(name, session.id, member.token, barrier.size)
-        if (refusal := core.no_room(session)) is not None:
+        if (refusal := core.check_session_limit(session)) is not None:
             return refusal
         entry = barrier.entering.get(session.id)
-        if entry is None and not barrier.members and self._are_there(barrier, barrier.size - 1):
+        if entry is None and not barrier.members and self._has_waiters(barrier, barrier.size - 1):
             self._by_name[name] = barrier
-            core.left.forget(core.arrival(session.id, KIND, name)[0])
+            core.kept_positions.forget(core.arrival(session.id, KIND, name)[0])
             self._begin_round(name, barrier)
             return self._admit(name, barrier, session)
         if command.wait_ms <= 0:
@@ -188,7 +188,7 @@ class Barriers(Primitive):
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         barrier = self._by_name.get(name)
         member = None if barrier is None else barrier.members.get(session.id)
         if barrier is None or member is None:
@@ -198,7 +198,7 @@ class Barriers(Primitive):
         if not member.has_left:
             member.has_left = True
             core.events.append(Event("released", KIND, name, session.id, member.token))
-            core.unsettle(KIND, name)
+            core.mark_dirty(KIND, name)
         remaining = barrier.inside
         # The session has left, so from here on nothing can be refused.
         if remaining == 0 or command.wait_ms <= 0 or core.is_full:
@@ -213,12 +213,12 @@ class Barriers(Primitive):
 
     # The interface of a primitive.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Remove a member whose session has ended, or that is revoked by force."""
-        name = thing[1]
+        name = owned_key[1]
         if not self._by_name[name].members.pop(session.id).has_left:
             self._core.events.append(Event("lost", KIND, name, session.id, token))
-        self._core.unsettle(KIND, name)
+        self._core.mark_dirty(KIND, name)
 
     def revocable(self, name: str) -> Iterator[Grant]:
         """Iterate over the members that have not left."""
@@ -227,16 +227,16 @@ class Barriers(Primitive):
             if not member.has_left:
                 yield Grant(self._core.holder(session), _owned(name), member.token)
 
-    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
         """Return whether a member has not left. Its grant stays until the round ends."""
-        is_member = super().is_in_use(session, thing, token)
-        return is_member and not self._by_name[thing[1]].members[session.id].has_left
+        is_member = super().is_in_use(session, owned_key, token)
+        return is_member and not self._by_name[owned_key[1]].members[session.id].has_left
 
-    def leave(self, place: BarrierQueueEntry) -> None:
+    def leave(self, entry: BarrierQueueEntry) -> None:
         """Remove a request that no longer waits."""
-        barrier = self._by_name[place.name]
-        del (barrier.leaving if place.is_leaving else barrier.entering)[place.session]
-        self._core.unsettle(KIND, place.name)
+        barrier = self._by_name[entry.name]
+        del (barrier.leaving if entry.is_leaving else barrier.entering)[entry.session]
+        self._core.mark_dirty(KIND, entry.name)
 
     def settle(self, name: str) -> None:
         """End the round if all have left, begin the next one if all are there."""
@@ -245,23 +245,23 @@ class Barriers(Primitive):
             return
         if barrier.inside == 0:
             self._end_round(name, barrier)
-            if self._are_there(barrier, barrier.size):
+            if self._has_waiters(barrier, barrier.size):
                 self._begin_round(name, barrier)
         if not barrier.members and not barrier.entering:
             del self._by_name[name]
 
-    def position(self, place: BarrierQueueEntry) -> int:
+    def position(self, entry: BarrierQueueEntry) -> int:
         """Return 1: sessions enter and leave together."""
         return 1
 
-    def too_late(self, place: BarrierQueueEntry) -> Outcome:
+    def on_timeout(self, entry: BarrierQueueEntry) -> Outcome:
         """Return the outcome of a wait that timed out."""
-        barrier = self._by_name[place.name]
-        if place.is_leaving:
-            return BarrierLeft(place.name, barrier.inside)
-        return self._incomplete(place.name, barrier, place.session)
+        barrier = self._by_name[entry.name]
+        if entry.is_leaving:
+            return BarrierLeft(entry.name, barrier.inside)
+        return self._incomplete(entry.name, barrier, entry.session)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Return all queue entries, by barrier and session."""
         for barrier in self._by_name.values():
             for queue in (barrier.entering, barrier.leaving):
@@ -276,7 +276,7 @@ class Barriers(Primitive):
         refusal = self._incomplete(name, barrier, session)
         return refusal if barrier.members or refusal.present + 1 < barrier.size else None
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the members who have not left: the next round waits for them."""
         barrier = self._by_name.get(name)
         for other, member in () if barrier is None else barrier.members.items():
@@ -309,11 +309,11 @@ class Barriers(Primitive):
         is_inside = session and self.is_in_use(session, _owned(entered.name), entered.token)
         return entered if is_inside else None
 
-    def _are_there(self, barrier: Barrier, count: int) -> bool:
+    def _has_waiters(self, barrier: Barrier, count: int) -> bool:
         """Return whether this number of live sessions wait to enter."""
         while len(barrier.entering) >= count:
             # A session that is due now ends here, and leaves the queue.
-            if all(self._core.living(entry) for entry in barrier.queue()[:count]):
+            if all(self._core.grantable_session(entry) for entry in barrier.queue()[:count]):
                 return True
         return False
 
@@ -329,14 +329,14 @@ class Barriers(Primitive):
         core = self._core
         token = core.tokens.next()
         barrier.members[session.id] = RoundMember(token, core.now_ms)
-        session.took(_owned(name), token)
+        session.add_grant(_owned(name), token)
         core.events.append(Event("granted", KIND, name, session.id, token))
         return BarrierEntered(name, session.id, token, barrier.size)
 
     def _end_round(self, name: str, barrier: Barrier) -> None:
         for session_id in barrier.members:
             session = self._core.holder(session_id)
-            session.lost(_owned(name))
+            session.remove_grant(_owned(name))
         barrier.members.clear()
         leaving, barrier.leaving = barrier.leaving, {}
         for entry in sorted(leaving.values(), key=lambda entry: entry.arrival):
@@ -348,7 +348,7 @@ class Barriers(Primitive):
 
     # Snapshots.
 
-    def _dump_barriers(self) -> Weighed:
+    def _dump_barriers(self) -> WeightedRows:
         for name, barrier in self._by_name.items():
             yield 1, [name, barrier.size]
 
@@ -358,7 +358,7 @@ class Barriers(Primitive):
             must(0 < record.size <= SIZE_MAX, "a barrier has an invalid size")
             self._by_name[record.name] = Barrier(record.size)
 
-    def _dump_members(self) -> Weighed:
+    def _dump_members(self) -> WeightedRows:
         for name, barrier in self._by_name.items():
             for session, member in barrier.members.items():
                 yield 1, [name, session, member.token, member.since_ms, member.has_left]
@@ -369,8 +369,8 @@ class Barriers(Primitive):
             member = RoundMember(record.token, record.since_ms, record.has_left)
             self._by_name[record.name].members[record.session] = member
 
-    def _dump_entries(self) -> Weighed:
-        for entry in self.places():
+    def _dump_entries(self) -> WeightedRows:
+        for entry in self.entries():
             yield 1, _row_of_entry(entry)
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
@@ -380,7 +380,7 @@ class Barriers(Primitive):
             queue = barrier.leaving if record.is_leaving else barrier.entering
             must(record.session not in queue, "a session waits twice at a barrier")
             queue[record.session] = entry
-            restoring.stand(entry)
+            restoring.add_wait(entry)
         for barrier in self._by_name.values():
             must(bool(barrier.members or barrier.entering), "a barrier is not in use")
             must(not barrier.members or barrier.inside > 0, "a round did not end")

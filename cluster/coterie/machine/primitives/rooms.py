@@ -48,8 +48,8 @@ from coterie.machine.kernel.primitive import (
     Primitive,
     Record,
     Table,
-    Weighed,
-    thing_in,
+    WeightedRows,
+    target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 
@@ -219,11 +219,11 @@ class Rooms(Primitive):
             JoinRoom: self.join,
         }
         self.timers = {ROOM_SLIDES: self._slide}
-        thing = thing_in(KIND, "room")
+        target = target_in(KIND, "room")
         self.checks = {
-            SetRoom: Check(thing, self._refuse_set),
-            DeleteRoom: Check(thing, self._refuse),
-            JoinRoom: Check(thing, self._refuse),
+            SetRoom: Check(target, self._refuse_set),
+            DeleteRoom: Check(target, self._refuse),
+            JoinRoom: Check(target, self._refuse),
         }
         self.tables = (Table("rooms", _RoomRecord, self._dump, self._load),)
 
@@ -383,7 +383,7 @@ class Rooms(Primitive):
 
     # Snapshots.
 
-    def _dump(self) -> Weighed:
+    def _dump(self) -> WeightedRows:
         for name, room in self._by_name.items():
             timer = room.timer
             yield (

@@ -54,9 +54,9 @@ from coterie.machine.kernel.primitive import (
     Primitive,
     Record,
     Table,
-    Weighed,
+    WeightedRows,
     row_of,
-    thing_in,
+    target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.kernel.sessions import Owned, Session
@@ -130,7 +130,7 @@ class _GrantRecord(Record):
     note: str | None = None
 
 
-class _PlaceRecord(Record):
+class _EntryRecord(Record):
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 
     name: str
@@ -142,7 +142,7 @@ class _PlaceRecord(Record):
     note: str | None = None
 
 
-_row_of_place = row_of(_PlaceRecord)
+_row_of_entry = row_of(_EntryRecord)
 
 
 class Semaphores(Primitive):
@@ -168,17 +168,17 @@ class Semaphores(Primitive):
             ReleaseSemaphore: self.release,
         }
         self.refreshers = {UnitsGranted: self._refresh}
-        thing = thing_in(KIND, "name")
+        target = target_in(KIND, "name")
         self.checks = {
-            SetSemaphore: Check(thing, self._would_refuse_to_set),
-            DeleteSemaphore: Check(thing, self._would_refuse_to_delete),
-            AcquireSemaphore: Check(thing, self._would_refuse_to_grant),
-            ReleaseSemaphore: Check(thing, self._would_refuse_to_release),
+            SetSemaphore: Check(target, self._would_refuse_to_set),
+            DeleteSemaphore: Check(target, self._would_refuse_to_delete),
+            AcquireSemaphore: Check(target, self._would_refuse_to_grant),
+            ReleaseSemaphore: Check(target, self._would_refuse_to_release),
         }
         self.tables = (
             Table("semaphores", _SemaphoreRecord, self._dump_semaphores, self._load_semaphores),
             Table("semaphore grants", _GrantRecord, self._dump_grants, self._load_grants),
-            Table("semaphore places", _PlaceRecord, self._dump_places, self._load_places),
+            Table("semaphore places", _EntryRecord, self._dump_entries, self._load_entries),
         )
 
     # Commands.
@@ -199,7 +199,7 @@ class Semaphores(Primitive):
                 more = (("limit", command.limit), ("previous_limit", previous_limit))
                 core.events.append(Event("resized", KIND, name, more=more))
                 if semaphore.queue:
-                    core.unsettle(KIND, name)
+                    core.mark_dirty(KIND, name)
         return SemaphoreSet(
             name=name,
             limit=command.limit,
@@ -229,7 +229,7 @@ class Semaphores(Primitive):
         arrival, since_ms = core.arrival(session.id, KIND, name)
         rank = semaphore.rank(command.priority, arrival)
         if rank == 0 and semaphore.fits(units):
-            core.left.forget(arrival)
+            core.kept_positions.forget(arrival)
             return self._grant(semaphore, session, name, units, command.note)
         if command.wait_ms <= 0:
             return self._full(semaphore, name, units, rank, len(semaphore.queue))
@@ -237,11 +237,11 @@ class Semaphores(Primitive):
             return QueueFull("parked requests", limits.PARKED_MAX)
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
             return QueueFull("waiters of a semaphore", limits.WAITERS_PER_SEMAPHORE_MAX)
-        place = SemaphoreQueueEntry(
+        entry = SemaphoreQueueEntry(
             name, session.id, arrival, since_ms, units, command.priority, command.note
         )
-        self._enter(semaphore, place, rank)
-        return core.park(place, command.wait_ms)
+        self._enter(semaphore, entry, rank)
+        return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseSemaphore, _: RequestId) -> Outcome:
         """Release units of a grant, if the session holds it under this token."""
@@ -259,15 +259,15 @@ class Semaphores(Primitive):
             # Another client of the session may have sent this, so the holder has to notice.
             session.holds_revision += 1
         else:
-            session.lost(_owned(name, token))
+            session.remove_grant(_owned(name, token))
         core.events.append(Event("released", KIND, name, session.id, token, more))
         return UnitsReleased(name, units)
 
     # The interface of primitives.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release the grant of a session that has ended, or one that is taken by force."""
-        name = thing[1]
+        name = owned_key[1]
         units = self.units(name, token)
         self._take(name, token, units)
         more = (("units", units),)
@@ -279,13 +279,13 @@ class Semaphores(Primitive):
         for token, grant in () if semaphore is None else semaphore.holders.items():
             yield Grant(self._core.holder(grant.session), _owned(name, token), token)
 
-    def leave(self, place: SemaphoreQueueEntry) -> None:
+    def leave(self, entry: SemaphoreQueueEntry) -> None:
         """Remove an entry from its queue."""
-        semaphore = self._by_name[place.name]
-        del semaphore.queue[semaphore.rank(place.priority, place.arrival)]
+        semaphore = self._by_name[entry.name]
+        del semaphore.queue[semaphore.rank(entry.priority, entry.arrival)]
         self.waiters -= 1
         if semaphore.queue:
-            self._core.unsettle(KIND, place.name)
+            self._core.mark_dirty(KIND, entry.name)
 
     def settle(self, name: str) -> None:
         """Grant units to the first waiters while they fit, and refuse those that never will."""
@@ -293,40 +293,40 @@ class Semaphores(Primitive):
         if semaphore is None:
             return
         while semaphore.queue:
-            place = semaphore.queue[0][2]
-            is_too_small = _is_too_small(semaphore, place.units)
-            if not is_too_small and not semaphore.fits(place.units):
+            entry = semaphore.queue[0][2]
+            is_too_small = _is_too_small(semaphore, entry.units)
+            if not is_too_small and not semaphore.fits(entry.units):
                 return
-            session = core.living(place)
+            session = core.grantable_session(entry)
             if session is None:
                 continue  # Its end removed its entries.
             del semaphore.queue[0]
             self.waiters -= 1
             if is_too_small:
-                core.grant(place, SemaphoreTooSmall(name, place.units, semaphore.limit))
+                core.grant(entry, SemaphoreTooSmall(name, entry.units, semaphore.limit))
             else:
-                granted = self._grant(semaphore, session, name, place.units, place.note)
-                core.grant(place, granted)
+                granted = self._grant(semaphore, session, name, entry.units, entry.note)
+                core.grant(entry, granted)
 
-    def position(self, place: SemaphoreQueueEntry) -> int:
+    def position(self, entry: SemaphoreQueueEntry) -> int:
         """Return the position in the queue, from 1."""
-        return self._by_name[place.name].rank(place.priority, place.arrival) + 1
+        return self._by_name[entry.name].rank(entry.priority, entry.arrival) + 1
 
-    def too_late(self, place: SemaphoreQueueEntry) -> Outcome:
+    def on_timeout(self, entry: SemaphoreQueueEntry) -> Outcome:
         """Return the refusal of a wait that timed out."""
-        semaphore = self._by_name[place.name]
-        rank = semaphore.rank(place.priority, place.arrival)
-        return self._full(semaphore, place.name, place.units, rank, len(semaphore.queue) - 1)
+        semaphore = self._by_name[entry.name]
+        rank = semaphore.rank(entry.priority, entry.arrival)
+        return self._full(semaphore, entry.name, entry.units, rank, len(semaphore.queue) - 1)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of each queue."""
-        return (place for semaphore in self._by_name.values() for _, _, place in semaphore.queue)
+        return (entry for semaphore in self._by_name.values() for _, _, entry in semaphore.queue)
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for one unit and the default priority."""
         return self._would_refuse_to_grant(AcquireSemaphore(session, name))
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return all holders, including the session itself, then the waiters ahead.
 
         Some holders have to release units, and all waiters ahead have to be served first. Without an
@@ -339,7 +339,7 @@ class Semaphores(Primitive):
         for token, grant in semaphore.holders.items():
             yield Blocker(grant.session, token, grant.since_ms, None, grant.note)
         for position, (priority, arrival, other) in enumerate(semaphore.queue, 1):
-            if other is place or (place is None and (priority, arrival) > rank):
+            if other is entry or (entry is None and (priority, arrival) > rank):
                 return
             yield Blocker(other.session, None, other.since_ms, position)
 
@@ -436,7 +436,7 @@ class Semaphores(Primitive):
         name, token = command.name, command.token
         session = self._core.sessions.get(command.session)
         if session is None:
-            return self._core.gone(command.session)
+            return self._core.session_refusal(command.session)
         if session.owned.get(_owned(name, token)) == token:
             return None
         semaphore = self._by_name.get(name)
@@ -451,13 +451,13 @@ class Semaphores(Primitive):
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         semaphore = self._by_name.get(name)
         if semaphore is None:
             return SemaphoreNotFound(name)
         if _is_too_small(semaphore, command.units):
             return SemaphoreTooSmall(name, command.units, semaphore.limit)
-        if (refusal := core.no_room(session)) is not None:
+        if (refusal := core.check_session_limit(session)) is not None:
             return refusal
         if len(semaphore.holders) >= limits.GRANTS_PER_SEMAPHORE_MAX:
             return QueueFull("grants of a semaphore", limits.GRANTS_PER_SEMAPHORE_MAX)
@@ -473,7 +473,7 @@ class Semaphores(Primitive):
             del semaphore.holders[token]
             self.grants -= 1
         if semaphore.queue:
-            self._core.unsettle(KIND, name)
+            self._core.mark_dirty(KIND, name)
 
     def _grant(
         self, semaphore: Semaphore, session: Session, name: str, units: int, note: str | None
@@ -481,7 +481,7 @@ class Semaphores(Primitive):
         core = self._core
         token = core.tokens.next()
         self._hold(semaphore, token, UnitsGrant(session.id, units, core.now_ms, note))
-        session.took(_owned(name, token), token)
+        session.add_grant(_owned(name, token), token)
         more = (("units", units),)
         core.events.append(Event("granted", KIND, name, session.id, token, more))
         return UnitsGranted(name, session.id, token, units)
@@ -491,8 +491,8 @@ class Semaphores(Primitive):
         semaphore.held += grant.units
         self.grants += 1
 
-    def _enter(self, semaphore: Semaphore, place: SemaphoreQueueEntry, rank: int) -> None:
-        semaphore.queue.insert(rank, (place.priority, place.arrival, place))
+    def _enter(self, semaphore: Semaphore, entry: SemaphoreQueueEntry, rank: int) -> None:
+        semaphore.queue.insert(rank, (entry.priority, entry.arrival, entry))
         self.waiters += 1
 
     def _full(
@@ -522,7 +522,7 @@ class Semaphores(Primitive):
 
     # Snapshots.
 
-    def _dump_semaphores(self) -> Weighed:
+    def _dump_semaphores(self) -> WeightedRows:
         for name, semaphore in self._by_name.items():
             yield 1, [name, semaphore.limit]
 
@@ -531,7 +531,7 @@ class Semaphores(Primitive):
             must(record.limit >= 0, "a limit is below zero")
             self._by_name[record.name] = Semaphore(record.limit)
 
-    def _dump_grants(self) -> Weighed:
+    def _dump_grants(self) -> WeightedRows:
         for name, semaphore in self._by_name.items():
             for token, grant in semaphore.holders.items():
                 yield 1, [name, grant.session, token, grant.units, grant.since_ms, grant.note]
@@ -546,22 +546,22 @@ class Semaphores(Primitive):
                 UnitsGrant(record.session, record.units, record.since_ms, record.note),
             )
 
-    def _dump_places(self) -> Weighed:
-        return ((1, _row_of_place(place)) for place in self.places())
+    def _dump_entries(self) -> WeightedRows:
+        return ((1, _row_of_entry(entry)) for entry in self.entries())
 
-    def _load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+    def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
-            must(record.units > 0, "a place is for no units")
-            place = SemaphoreQueueEntry(**asdict(record))
+            must(record.units > 0, "a queue entry is for no units")
+            entry = SemaphoreQueueEntry(**asdict(record))
             semaphore = self._by_name[record.name]
-            self._enter(semaphore, place, semaphore.rank(place.priority, place.arrival))
-            restoring.stand(place)
+            self._enter(semaphore, entry, semaphore.rank(entry.priority, entry.arrival))
+            restoring.add_wait(entry)
         for semaphore in self._by_name.values():
             if semaphore.queue:
                 units = semaphore.queue[0][2].units
                 must(
                     not semaphore.fits(units) and not _is_too_small(semaphore, units),
-                    "a place was not answered when it could be",
+                    "a queue entry was not answered when it could be",
                 )
 
 

@@ -186,7 +186,9 @@ class Waiters:
         return new
 
     def _left(self, waiter: Waiter, entry: Entry) -> None:
-        self._returns_until_ms[waiter.session, waiter.names] = entry.now_ms + limits.PLACE_KEPT_MS
+        self._returns_until_ms[waiter.session, waiter.names] = (
+            entry.now_ms + limits.POSITION_KEPT_MS
+        )
 
 
 def _still_waiting(waiter: Waiter, entry: Entry) -> set[RequestId]:

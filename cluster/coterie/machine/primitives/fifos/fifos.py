@@ -55,7 +55,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Blocker, Check, Primitive, thing_in
+from coterie.machine.kernel.primitive import Blocker, Check, Primitive, target_in
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.fifos.records import (
     FifoRows,
@@ -94,14 +94,14 @@ class Fifos(Primitive):
             FIFO_DONE: self._timed_out,
             FIFO_UNUSED: self._unused,
         }
-        thing = thing_in(KIND, "fifo")
+        target = target_in(KIND, "fifo")
         self.checks = {
-            CreateFifo: Check(thing, self._refuse_create),
-            DeleteFifo: Check(thing, self._refuse_delete),
+            CreateFifo: Check(target, self._refuse_create),
+            DeleteFifo: Check(target, self._refuse_delete),
             # The id of a ticket is random, so it cannot exist in another queue.
-            JoinFifo: Check(thing, self._refuse_join),
-            FinishTurn: Check(thing, self._refuse_finish),
-            LeaveFifo: Check(thing, self._refuse_leave),
+            JoinFifo: Check(target, self._refuse_join),
+            FinishTurn: Check(target, self._refuse_finish),
+            LeaveFifo: Check(target, self._refuse_leave),
         }
         self.tables = FifoRows(core, self._by_name, self._tickets).tables()
 
@@ -181,10 +181,10 @@ class Fifos(Primitive):
         if ticket.wait_timeout_ms:
             wait_ms = min(wait_ms, ticket.wait_timeout_ms)
         if wait_ms <= 0:
-            return self._not_yet(ticket)
+            return self._not_your_turn(ticket)
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        return core.park(ticket.place or ticket.fifo.stand(ticket, core.next_arrival()), wait_ms)
+        return core.park(ticket.entry or ticket.fifo.add_wait(ticket, core.next_arrival()), wait_ms)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
         """End a turn; the next ticket gets its turn in this step."""
@@ -199,10 +199,10 @@ class Fifos(Primitive):
         if (refusal := self._refuse_leave(command)) is not None:
             return refusal
         ticket = self._tickets[command.ticket]
-        place = ticket.fifo.unstand(ticket)
+        entry = ticket.fifo.remove_wait(ticket)
         self._remove(ticket, "left")
-        if place is not None:
-            self._core.grant(place, TurnDropped(command.fifo, ticket.id))
+        if entry is not None:
+            self._core.grant(entry, TurnDropped(command.fifo, ticket.id))
         return FifoLeft(command.fifo, ticket.id)
 
     def return_turn(self, command: ReturnTurn, _: RequestId) -> Outcome:
@@ -224,10 +224,10 @@ class Fifos(Primitive):
 
     # The interface of all primitives.
 
-    def leave(self, place: FifoQueueEntry) -> None:
+    def leave(self, entry: FifoQueueEntry) -> None:
         """Forget the last request that waited for a ticket; the ticket stays in the queue."""
-        fifo = place.ticket.fifo
-        fifo.unstand(place.ticket)
+        fifo = entry.ticket.fifo
+        fifo.remove_wait(entry.ticket)
         self._use(fifo)
 
     def settle(self, name: str) -> None:
@@ -238,26 +238,26 @@ class Fifos(Primitive):
         ticket: FifoTicket = fifo.queue[0]
         if ticket.state != WAITING:
             return
-        place = fifo.unstand(ticket)
-        if place is None:
+        entry = fifo.remove_wait(ticket)
+        if entry is None:
             self._notify(ticket)
         else:
             self._use(fifo)
-            receivers = sum(len(parked.requests) for parked in place.parked.values())
-            self._core.grant(place, self._accept(ticket, receivers))
+            receivers = sum(len(parked.requests) for parked in entry.parked.values())
+            self._core.grant(entry, self._accept(ticket, receivers))
 
-    def position(self, place: FifoQueueEntry) -> int:
+    def position(self, entry: FifoQueueEntry) -> int:
         """Return the position of the ticket, from 1."""
-        return place.ticket.fifo.position(place.ticket)
+        return entry.ticket.fifo.position(entry.ticket)
 
-    def too_late(self, place: FifoQueueEntry) -> NotYourTurn:
+    def on_timeout(self, entry: FifoQueueEntry) -> NotYourTurn:
         """Return the refusal of a wait that timed out; the ticket keeps its position."""
-        return self._not_yet(place.ticket)
+        return self._not_your_turn(entry.ticket)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Return the entries of all tickets with waiting requests, by queue and position."""
         return (
-            ticket.place for fifo in self for ticket in fifo.tickets() if ticket.place is not None
+            ticket.entry for fifo in self for ticket in fifo.tickets() if ticket.entry is not None
         )
 
     def refusal(self, name: str, session: str) -> Refusal | None:
@@ -267,13 +267,13 @@ class Fifos(Primitive):
             return refusal
         return NotYourTurn(name, "", len(self._by_name[name]) + 1, None, 0)
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the ticket that has its turn, then the others ahead. Tickets have no session."""
         fifo = self._by_name.get(name)
         if fifo is None:
             return
         for position, ticket in enumerate(fifo.tickets(), 1):
-            if ticket.place is not None and ticket.place is place:
+            if ticket.entry is not None and ticket.entry is entry:
                 return
             if position == 1:
                 yield Blocker(None, ticket.token, ticket.since_ms, None)
@@ -434,7 +434,7 @@ class Fifos(Primitive):
         del self._tickets[ticket.id]
         self._use(fifo)
         core.events.append(_event(why, ticket))
-        core.unsettle(KIND, fifo.name)
+        core.mark_dirty(KIND, fifo.name)
 
     def _delete(self, fifo: Fifo, why: str) -> None:
         core = self._core
@@ -444,9 +444,9 @@ class Fifos(Primitive):
         for ticket in fifo.tickets():
             self._stop(ticket)
             del self._tickets[ticket.id]
-            place = fifo.unstand(ticket)
-            if place is not None:
-                core.grant(place, gone)
+            entry = fifo.remove_wait(ticket)
+            if entry is not None:
+                core.grant(entry, gone)
         core.events.append(Event(why, KIND, fifo.name))
 
     def _timed_out(self, timer: TicketTimer) -> None:
@@ -464,14 +464,14 @@ class Fifos(Primitive):
         held_ms = max(0, now_ms - head.since_ms) if head.state == ACCEPTED else 0
         return fifo.holds.eta_ms(position - 1, held_ms), fifo.holds.count
 
-    def _not_yet(self, ticket: FifoTicket) -> NotYourTurn:
+    def _not_your_turn(self, ticket: FifoTicket) -> NotYourTurn:
         fifo = ticket.fifo
         position = fifo.position(ticket)
         eta_ms, samples = self._eta(fifo, position, self._core.now_ms)
         return NotYourTurn(fifo.name, ticket.id, position, eta_ms, samples)
 
     def _turn(self, ticket: FifoTicket, position: int, now_ms: int) -> FifoTicketView:
-        fifo, place, timer = ticket.fifo, ticket.place, ticket.timer
+        fifo, entry, timer = ticket.fifo, ticket.entry, ticket.timer
         eta_ms, samples = self._eta(fifo, position, now_ms)
         return FifoTicketView(
             fifo=fifo.name,
@@ -481,7 +481,7 @@ class Fifos(Primitive):
             ahead=position - 1,
             eta_ms=eta_ms,
             eta_samples=samples,
-            waiters=0 if place is None else sum(len(p.requests) for p in place.parked.values()),
+            waiters=0 if entry is None else sum(len(p.requests) for p in entry.parked.values()),
             age_ms=max(0, now_ms - ticket.taken_ms),
             in_state_for_ms=max(0, now_ms - ticket.since_ms),
             ends_in_ms=None if timer is None else max(0, timer.deadline_ms - now_ms),

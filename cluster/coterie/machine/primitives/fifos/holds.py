@@ -30,7 +30,7 @@ class HoldStatistics:
     def add(self, hold_ms: int) -> None:
         """Add a hold that has ended."""
         self.count += 1
-        weight = min(self.count, limits.HOLDS_WEIGHED)
+        weight = min(self.count, limits.HOLDS_AVERAGED)
         self.scaled += (hold_ms * _SCALE - self.scaled) // weight
         self.recent = (*self.recent, hold_ms)[-limits.HOLDS_KEPT_MAX :]
 

@@ -10,7 +10,7 @@ from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_UNUSED
-from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.fifos.holds import HoldStatistics
 from coterie.machine.primitives.fifos.turns import Fifo, FifoTicket
@@ -39,8 +39,8 @@ class FifoRecord(Record):
 class TicketRecord(Record):
     """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
 
-    name: str
-    ticket: str
+    fifo: str
+    id: str
     number: int
     taken_ms: int
     wait_timeout_ms: int
@@ -72,7 +72,7 @@ class FifoRows:
             Table("fifo tickets", TicketRecord, self._dump_tickets, self._load_tickets),
         )
 
-    def _dump_fifos(self) -> Weighed:
+    def _dump_fifos(self) -> WeightedRows:
         for fifo in self.fifos.values():
             yield 2, _row_of_fifo(fifo)
 
@@ -105,10 +105,10 @@ class FifoRows:
                 must(fifo.deadline_ms >= 0, "a fifo has a negative deadline")
                 self.core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
 
-    def _dump_tickets(self) -> Weighed:
+    def _dump_tickets(self) -> WeightedRows:
         for fifo in self.fifos.values():
             for ticket in fifo.tickets():
-                timer, place = ticket.timer, ticket.place
+                timer, entry = ticket.timer, ticket.entry
                 row = [
                     fifo.name,
                     ticket.id,
@@ -122,16 +122,16 @@ class FifoRows:
                     ticket.token,
                     DISARMED if timer is None else timer.deadline_ms,
                     ticket.receivers,
-                    0 if place is None else place.arrival,
+                    0 if entry is None else entry.arrival,
                 ]
                 yield 1, row
 
     def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
         tokens: set[int] = set()
-        lines: dict[str, list[FifoTicket]] = {}
-        for record in in_order(records, "tickets", "name", "number"):
+        queues: dict[str, list[FifoTicket]] = {}
+        for record in in_order(records, "tickets", "fifo", "number"):
             restoring.token(record.number)
-            fifo, is_head = self.fifos[record.name], record.name not in lines
+            fifo, is_head = self.fifos[record.fifo], record.fifo not in queues
             timeouts_ms = (record.wait_timeout_ms, record.accept_timeout_ms, record.done_timeout_ms)
             must(min(timeouts_ms) >= 0, "a timeout of a ticket is negative")
             must(
@@ -139,10 +139,10 @@ class FifoRows:
                 "the state of a ticket is older than the ticket",
             )
             must(record.state in _STATES, "a ticket has an unknown state")
-            must(record.ticket not in self.tickets, "two tickets have the same id")
-            ticket = self.tickets[record.ticket] = FifoTicket(
+            must(record.id not in self.tickets, "two tickets have the same id")
+            ticket = self.tickets[record.id] = FifoTicket(
                 fifo,
-                record.ticket,
+                record.id,
                 record.number,
                 record.taken_ms,
                 record.since_ms,
@@ -169,11 +169,11 @@ class FifoRows:
             else:
                 has_turn = (record.token, record.deadline_ms) != (0, DISARMED)
                 must(not has_turn, "a waiting ticket has a turn")
-            lines.setdefault(record.name, []).append(ticket)
+            queues.setdefault(record.fifo, []).append(ticket)
             if record.arrival:
-                restoring.stand(fifo.stand(ticket, record.arrival))
-        for name, line in lines.items():
-            self.fifos[name].fill(line)
+                restoring.add_wait(fifo.add_wait(ticket, record.arrival))
+        for name, queue in queues.items():
+            self.fifos[name].fill(queue)
         for fifo in self.fifos.values():
             must(
                 fifo.deadline_ms != DISARMED or fifo.is_kept or not fifo.unused_destroy_timeout_ms,

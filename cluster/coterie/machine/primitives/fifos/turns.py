@@ -35,7 +35,7 @@ class FifoTicket:
         since_ms: time of the last change of state.
         timer: ends the state; None without a timeout.
         receivers: number of clients that received the turn and may still be connected.
-        place: queue entry of its waiting requests; None if there are none.
+        entry: queue entry of its waiting requests; None if there are none.
     """
 
     fifo: Fifo
@@ -50,7 +50,7 @@ class FifoTicket:
     token: int = 0
     timer: TicketTimer | None = None
     receivers: int = 0
-    place: FifoQueueEntry | None = None
+    entry: FifoQueueEntry | None = None
 
     def start_timer(self, deadlines: Deadlines) -> None:
         """Start the timer of a turn that is notified or accepted, if it has a timeout."""
@@ -80,7 +80,7 @@ class Fifo:
         drops_tickets: as in `CreateFifo`.
         deadline_ms: when it is deleted, unless it is used before; DISARMED if it has no such
             timeout, and possibly while it is in use.
-        places: number of tickets with waiting requests.
+        entries: number of tickets with waiting requests.
         queue: tickets by number; None before the first.
         holds: from acceptance to end.
     """
@@ -94,7 +94,7 @@ class Fifo:
     allow_overrides: bool
     drops_tickets: bool = False
     deadline_ms: int = DISARMED
-    places: int = 0
+    entries: int = 0
     queue: SortedKeyList | None = None
     holds: HoldStatistics = field(default_factory=HoldStatistics)
 
@@ -115,20 +115,20 @@ class Fifo:
     @property
     def is_kept(self) -> bool:
         """Whether the queue is in use, so that it is not deleted."""
-        return self.places > 0 or (len(self) > 0 and not self.drops_tickets)
+        return self.entries > 0 or (len(self) > 0 and not self.drops_tickets)
 
-    def stand(self, ticket: FifoTicket, arrival: int) -> FifoQueueEntry:
+    def add_wait(self, ticket: FifoTicket, arrival: int) -> FifoQueueEntry:
         """Add the entry of a ticket for which a request waits."""
-        ticket.place = FifoQueueEntry(self.name, None, arrival, ticket.since_ms, ticket)
-        self.places += 1
-        return ticket.place
+        ticket.entry = FifoQueueEntry(self.name, None, arrival, ticket.since_ms, ticket)
+        self.entries += 1
+        return ticket.entry
 
-    def unstand(self, ticket: FifoTicket) -> FifoQueueEntry | None:
+    def remove_wait(self, ticket: FifoTicket) -> FifoQueueEntry | None:
         """Remove and return the entry of a ticket, if it has one."""
-        place, ticket.place = ticket.place, None
-        if place is not None:
-            self.places -= 1
-        return place
+        entry, ticket.entry = ticket.entry, None
+        if entry is not None:
+            self.entries -= 1
+        return entry
 
     def add(self, ticket: FifoTicket) -> None:
         """Add a ticket at its position."""

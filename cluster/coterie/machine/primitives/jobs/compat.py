@@ -18,7 +18,7 @@ from coterie.api.jobs import STATES, DuplicateKey, KeepTubes, PutJob, TubesKept
 from coterie.api.schema.base import QueueFull, Refusal
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.primitive import Record, Table, Weighed
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, in_order
 from coterie.machine.kernel.sessions import Owned
 from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, READY, Job, Tube
@@ -37,7 +37,7 @@ class DueJob(Job, gc=False, eq=False):
 
     due_ms: int = 0
 
-    def stand_ready(self) -> None:
+    def mark_ready(self) -> None:
         self.state = READY
         self.entry = ((self.priority << ID_BITS | self.due_ms + _DUE_BIAS) << ID_BITS) | self.id
 
@@ -84,12 +84,12 @@ class KeptTubes:
         core: Core,
         tubes: SortedDict[str, Tube],
         tube: Callable[[str], Tube],
-        tidy: Callable[[Tube], None],
+        remove_if_unused: Callable[[Tube], None],
     ) -> None:
         self._core = core
         self._tubes = tubes
         self._tube = tube
-        self._tidy = tidy
+        self._remove_if_unused = remove_if_unused
         self.table = Table("kept tubes", _KeptRecord, self._dump, self._load)
 
     def keep(self, command: KeepTubes, _: RequestId) -> TubesKept | Refusal:
@@ -97,10 +97,10 @@ class KeptTubes:
         core, tubes = self._core, self._tubes
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         kept = dict.fromkeys(command.keep)
         new = [name for name in kept if _kept(name) not in session.owned]
-        if session.things + len(new) > limits.OWNED_PER_SESSION_MAX:
+        if session.size + len(new) > limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         absent = [name for name in new if name not in tubes]
         if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
@@ -108,10 +108,10 @@ class KeptTubes:
         for name in new:
             token = core.tokens.next()
             self._add(self._tube(name), session.id, token)
-            session.took(_kept(name), token)
+            session.add_grant(_kept(name), token)
         for name in command.drop:
             if name not in kept and _kept(name) in session.owned:
-                session.lost(_kept(name))
+                session.remove_grant(_kept(name))
                 self.drop(name, session.id)
         return TubesKept(session.id)
 
@@ -122,14 +122,14 @@ class KeptTubes:
         del tube.keepers[session]
         if not tube.keepers:
             tube.keepers = None
-            self._tidy(tube)
+            self._remove_if_unused(tube)
 
     def _add(self, tube: Tube, session: str, token: int) -> None:
         if tube.keepers is None:
             tube.keepers = {}
         tube.keepers[session] = token
 
-    def _dump(self) -> Weighed:
+    def _dump(self) -> WeightedRows:
         kept = [
             [token, session, tube.name]
             for tube in self._tubes.values()

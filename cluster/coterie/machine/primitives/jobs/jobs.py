@@ -109,12 +109,12 @@ class Jobs(Primitive):
         self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(_put_thing, self._would_refuse_to_put, _stores),
-            DeleteJob: Check(_job_thing, self._would_refuse_to_delete),
-            ReleaseJob: Check(_job_thing, self._not_held_now),
-            BuryJob: Check(_job_thing, self._not_held_now),
-            TouchJob: Check(_job_thing, self._not_held_now),
-            CancelJob: Check(_job_thing, self._missing_or_reserved),
+            PutJob: Check(_put_target, self._would_refuse_to_put, _stores),
+            DeleteJob: Check(_job_target, self._would_refuse_to_delete),
+            ReleaseJob: Check(_job_target, self._check_token),
+            BuryJob: Check(_job_target, self._check_token),
+            TouchJob: Check(_job_target, self._check_token),
+            CancelJob: Check(_job_target, self._missing_or_reserved),
         }
         self.tables = job_records.tables(self.store)
 
@@ -173,11 +173,11 @@ class Jobs(Primitive):
             return refusal
         tubes = tuple(store.tube(name) for name in names)
         arrival, since_ms = core.arrival(command.session, KIND, *names)
-        place = TubeQueueEntry(
+        entry = TubeQueueEntry(
             names[0], command.session, arrival, since_ms, tubes, command.limit, command.hold_ms
         )
-        store.enter(place)
-        return core.park(place, command.wait_ms)
+        store.enter(entry)
+        return core.park(entry, command.wait_ms)
 
     def reserve_one(self, command: ReserveJob, _: RequestId) -> OneReserved | Refusal:
         """Reserve a job by id, in any state except reserved."""
@@ -199,7 +199,7 @@ class Jobs(Primitive):
 
     def release(self, command: ReleaseJob, _: RequestId) -> JobMoved | Refusal:
         """Return a reserved job to its tube."""
-        if (refusal := self._not_held_now(command)) is not None:
+        if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold = self.store.end_hold(job)
@@ -209,7 +209,7 @@ class Jobs(Primitive):
         job.delay_ms = delay_ms
         if delay_ms > 0:
             compat.set_due(job, self._core.now_ms + delay_ms)
-        job.past.releases += 1
+        job.counters.releases += 1
         self.store.emit("released", job, hold)
         if command.error is not None:
             self.store.fail(job, command.error, self.store.session_of(hold))
@@ -219,13 +219,13 @@ class Jobs(Primitive):
 
     def bury(self, command: BuryJob, _: RequestId) -> JobMoved | Refusal:
         """Bury a reserved job."""
-        if (refusal := self._not_held_now(command)) is not None:
+        if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold = self.store.end_hold(job)
         if command.priority is not None:
             job.priority = command.priority
-        job.past.buries += 1
+        job.counters.buries += 1
         if command.error is not None:
             self.store.fail(job, command.error, self.store.session_of(hold))
         self.store.emit("buried", job, hold)
@@ -237,7 +237,7 @@ class Jobs(Primitive):
 
         A deadline can only be moved to a later time: see `Deadlines.arm`.
         """
-        if (refusal := self._not_held_now(command)) is not None:
+        if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold, now_ms = job.hold, self._core.now_ms
@@ -249,11 +249,11 @@ class Jobs(Primitive):
 
     def give_back(self, command: ReturnJob, _: RequestId) -> JobMoved | Refusal:
         """Undo a reservation whose response was not delivered."""
-        if (refusal := self._not_held_now(command)) is not None:
+        if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold = self.store.end_hold(job)
-        job.past.attempts -= 1
+        job.counters.attempts -= 1
         self.store.emit("returned", job, hold)
         self.store.make_ready(job)
         return self._moved(job)
@@ -274,14 +274,14 @@ class Jobs(Primitive):
         tube = self.store.tubes.get(name)
         if tube is None:
             return TubeKicked(name, 0)
-        buried = tube.lines[BURIED]
-        line = buried or tube.delayed
+        buried = tube.queues[BURIED]
+        queue = buried or tube.delayed
         room = self.store.kicked.room(self._core.tokens.index, limits.JOBS_KICKED_PER_ENTRY_MAX)
-        jobs = line.after(None, min(command.bound, room))
+        jobs = queue.after(None, min(command.bound, room))
         for job in jobs:
             self.store.kick(job)
         self.store.kicked.count += len(jobs)
-        return TubeKicked(name, len(jobs), len(line))
+        return TubeKicked(name, len(jobs), len(queue))
 
     def purge(self, command: PurgeTube, _: RequestId) -> TubePurged:
         """Delete the first jobs of a tube, including reserved ones, whose tokens become stale."""
@@ -289,13 +289,13 @@ class Jobs(Primitive):
         tube = self.store.tubes.get(name)
         if tube is None:
             return TubePurged(name, 0, 0)
-        lines = tube.lines if state is None else (tube.lines[STATES.index(state)],)
+        queues = tube.queues if state is None else (tube.queues[STATES.index(state)],)
         room = self.store.purged.room(self._core.tokens.index, limits.JOBS_PURGED_PER_ENTRY_MAX)
-        jobs = [job for line in lines for job in line.after(None, room)][:room]
+        jobs = [job for queue in queues for job in queue.after(None, room)][:room]
         for job in jobs:
             self.store.remove(job, "purged")
         self.store.purged.count += len(jobs)
-        return TubePurged(name, len(jobs), sum(map(len, lines)))
+        return TubePurged(name, len(jobs), sum(map(len, queues)))
 
     def cancel(self, command: CancelJob, _: RequestId) -> Cancelled:
         """Delete a job unless it is reserved."""
@@ -334,12 +334,12 @@ class Jobs(Primitive):
         self.store.last_id += gap
         self.store.skipped += gap
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Make the job of an ended session ready. If the session expired, the attempt has failed."""
-        if not thing[2]:
-            self.store.kept.drop(thing[1], session.id)
+        if not owned_key[2]:
+            self.store.kept.drop(owned_key[1], session.id)
             return
-        job = self.store.jobs[int(thing[2])]
+        job = self.store.jobs[int(owned_key[2])]
         hold = self.store.end_hold(job)
         assert hold.token == token
         self.store.emit("lost", job, hold)
@@ -349,51 +349,51 @@ class Jobs(Primitive):
         if not session.has_expired or not self.store.give_up(job):
             self.store.make_ready(job)
 
-    def leave(self, place: TubeQueueEntry) -> None:
+    def leave(self, entry: TubeQueueEntry) -> None:
         """Remove a waiting worker from all its queues."""
-        self.store.leave(place)
+        self.store.leave(entry)
 
     def settle(self, name: str) -> None:
         """Give ready jobs to waiting workers."""
         core, tube = self._core, self.store.tubes.get(name)
-        while tube is not None and tube.waiters and tube.gives:
-            place = tube.waiters[0]
+        while tube is not None and tube.waiters and tube.is_available:
+            entry = tube.waiters[0]
             session = None
-            if place.session is not None:
-                session = core.living(place)
+            if entry.session is not None:
+                session = core.grantable_session(entry)
                 if session is None:
                     continue  # The session has expired, and its queue entry is gone.
             # Reserve first: a tube may be removed when its last waiter leaves.
-            taken = self.store.take(place.tubes, place.limit, session, place.hold_ms)
-            self.store.leave(place)
-            core.grant(place, Reserved(taken))
+            taken = self.store.take(entry.tubes, entry.limit, session, entry.hold_ms)
+            self.store.leave(entry)
+            core.grant(entry, Reserved(taken))
 
-    def position(self, place: TubeQueueEntry) -> int:
+    def position(self, entry: TubeQueueEntry) -> int:
         """Return the position in the queue of the first tube, from 1."""
-        return place.tubes[0].rank(place) + 1
+        return entry.tubes[0].rank(entry) + 1
 
-    def too_late(self, place: TubeQueueEntry) -> Reserved:
+    def on_timeout(self, entry: TubeQueueEntry) -> Reserved:
         """Return the outcome of a wait that timed out: no jobs."""
         return _NOTHING
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Yield all queue entries by their first tube, in queue order."""
-        return self.store.places()
+        return self.store.entries()
 
     def refusal(self, name: str, session: str) -> Outcome | None:
         """Return why the session cannot reserve a job of the tube now, or None."""
         worker, tube = self._worker(session), self.store.tubes.get(name)
         if isinstance(worker, Refusal):
             return worker
-        return None if tube is not None and tube.gives else _NOTHING
+        return None if tube is not None and tube.is_available else _NOTHING
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the waiters ahead. Holders of jobs do not block others."""
         tube = self.store.tubes.get(name)
         if tube is None:
             return
         for position, other in enumerate(tube.waiters, 1):
-            if other is place:
+            if other is entry:
                 return
             yield Blocker(other.session, None, other.since_ms, position)
 
@@ -434,10 +434,10 @@ class Jobs(Primitive):
             return None
         session = self._core.sessions.get(session_id)
         if session is None:
-            return self._core.gone(session_id)
+            return self._core.session_refusal(session_id)
         if session.token in (session.revoked or ()):
             return self._core.refusal_to_renew(session)
-        return self._core.no_room(session) or session
+        return self._core.check_session_limit(session) or session
 
     def _would_refuse_to_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom
@@ -464,7 +464,7 @@ class Jobs(Primitive):
 
     def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:
         if command.token is not None:
-            return self._not_held_now(command)
+            return self._check_token(command)
         return self._missing_or_reserved(command)
 
     def _missing_or_reserved(
@@ -480,7 +480,7 @@ class Jobs(Primitive):
         left_ms = max(0, hold.deadline_ms - now_ms)
         return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms, hold.token)
 
-    def _not_held_now(
+    def _check_token(
         self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob
     ) -> Refusal | None:
         """Return the refusal if the token is not that of the current reservation."""
@@ -496,7 +496,7 @@ class Jobs(Primitive):
         return None
 
 
-def _put_thing(command: PutJob) -> tuple[str, ...]:
+def _put_target(command: PutJob) -> tuple[str, ...]:
     """Return the object that a put changes: its key. Without a key, nothing can conflict."""
     return () if command.key is None else (KIND, command.tube, "key", command.key)
 
@@ -505,7 +505,7 @@ def _stores(command: PutJob) -> tuple[str, int]:
     return command.tube, len(command.body)
 
 
-def _job_thing(
+def _job_target(
     command: DeleteJob | ReleaseJob | BuryJob | TouchJob | CancelJob,
 ) -> tuple[str, ...]:
     return KIND, "job", str(command.job)

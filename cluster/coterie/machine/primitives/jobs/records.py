@@ -15,7 +15,7 @@ from msgspec.structs import astuple
 
 from coterie.api import limits
 from coterie.api.jobs import DeadLetter
-from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of, weight_of
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.jobs import compat
 from coterie.machine.primitives.jobs.tubes import (
@@ -84,7 +84,7 @@ class _HoldRecord(Record):
     deadline_ms: int
 
 
-class _PlaceRecord(Record):
+class _EntryRecord(Record):
     tubes: tuple[str, ...]
     session: str | None
     limit: int
@@ -94,7 +94,7 @@ class _PlaceRecord(Record):
 
 
 _row_of_hold = row_of(_HoldRecord)
-_row_of_place = row_of(_PlaceRecord, tubes="names")
+_row_of_entry = row_of(_EntryRecord, tubes="names")
 
 
 def tables(store: JobStore) -> tuple[Table, ...]:
@@ -106,7 +106,7 @@ def tables(store: JobStore) -> tuple[Table, ...]:
         Table("jobs", _JobRecord, records.dump_jobs, records.load_jobs),
         Table("reservations", _HoldRecord, records.dump_holds, records.load_holds),
         store.kept.table,
-        Table("tube places", _PlaceRecord, records.dump_places, records.load_places),
+        Table("tube places", _EntryRecord, records.dump_entries, records.load_entries),
     )
 
 
@@ -114,7 +114,7 @@ class _Rows:
     def __init__(self, store: JobStore) -> None:
         self._store = store
 
-    def dump_counters(self) -> Weighed:
+    def dump_counters(self) -> WeightedRows:
         store = self._store
         yield 1, [store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped]
 
@@ -125,7 +125,7 @@ class _Rows:
         store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped = found[0]
         must(store.skipped <= store.last_id, "more ids were skipped than exist")
 
-    def dump_tubes(self) -> Weighed:
+    def dump_tubes(self) -> WeightedRows:
         for name, tube in self._store.tubes.items():
             pause = tube.pause
             paused = (None, None) if pause is None else (pause.for_ms, pause.deadline_ms)
@@ -148,7 +148,7 @@ class _Rows:
             else:
                 must(record.resumes_ms is None, "a tube that is not paused has the end of a pause")
 
-    def dump_jobs(self) -> Weighed:
+    def dump_jobs(self) -> WeightedRows:
         for job in self._store.jobs.values():
             yield (
                 weight_of(job.size),
@@ -210,24 +210,24 @@ class _Rows:
             )
             store.add(job)
             if job.state == READY:
-                job.stand_ready()
+                job.mark_ready()
             elif job.state == DELAYED:
-                job.stand_delayed(record.rank)
+                job.mark_delayed(record.rank)
                 if record.at_ms is not None:
                     store.set_date(job, record.at_ms)
             elif job.state == BURIED:
                 must(record.rank <= store.burials, "a job was never buried")
                 must(record.rank not in burials, "two jobs have the same burial number")
                 burials.add(record.rank)
-                job.stand_buried(record.rank)
-        standing = (job for job in store.jobs.values() if job.state != RESERVED)
-        store.step_in_all(standing)
+                job.mark_buried(record.rank)
+        unreserved = (job for job in store.jobs.values() if job.state != RESERVED)
+        store.enqueue_all(unreserved)
         for tube in store.tubes.values():
             store.arm(tube)
 
-    def dump_holds(self) -> Weighed:
+    def dump_holds(self) -> WeightedRows:
         tubes = self._store.tubes.values()
-        reserved = [job for tube in tubes for job in tube.lines[RESERVED].after(None, None)]
+        reserved = [job for tube in tubes for job in tube.queues[RESERVED].after(None, None)]
         for job in sorted(reserved, key=attrgetter("rank")):
             yield 1, _row_of_hold(job.hold)
 
@@ -242,29 +242,29 @@ class _Rows:
             if record.session is None:
                 restoring.token(record.token)
             else:
-                thing = (KIND, job.tube.name, str(job.id))
-                restoring.own(record.session, thing, record.token)
+                owned_key = (KIND, job.tube.name, str(job.id))
+                restoring.own(record.session, owned_key, record.token)
             hold = Hold(job.id, record.token, record.session, record.since_ms, record.deadline_ms)
-            job.stand_held(hold)
+            job.mark_reserved(hold)
             store.arm_hold(hold)
             reserved.append(job)
-        store.step_in_all(reserved)
+        store.enqueue_all(reserved)
         must(
             len(reserved) == sum(job.state == RESERVED for job in store.jobs.values()),
             "a reserved job has no reservation",
         )
 
-    def dump_places(self) -> Weighed:
-        for place in self._store.places():
-            yield len(place.tubes), _row_of_place(place)
+    def dump_entries(self) -> WeightedRows:
+        for entry in self._store.entries():
+            yield len(entry.tubes), _row_of_entry(entry)
 
-    def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+    def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         store = self._store
         last = ("", 0)
-        places: list[TubeQueueEntry] = []
+        entries: list[TubeQueueEntry] = []
         for record in records:
             must(record.tubes != (), "a queue entry has no tube")
-            must(last < (record.tubes[0], record.arrival), "places are not in order")
+            must(last < (record.tubes[0], record.arrival), "queue entries are not in order")
             must(len(set(record.tubes)) == len(record.tubes), "a queue entry names a tube twice")
             must(record.limit > 0, "a waiter wants no jobs")
             must(
@@ -273,7 +273,7 @@ class _Rows:
             )
             last = (record.tubes[0], record.arrival)
             tubes = tuple(store.tubes[name] for name in record.tubes)
-            places.append(
+            entries.append(
                 TubeQueueEntry(
                     record.tubes[0],
                     record.session,
@@ -284,9 +284,9 @@ class _Rows:
                     record.hold_ms,
                 )
             )
-            restoring.stand(places[-1])
-        for place in sorted(places, key=attrgetter("arrival")):
-            store.enter(place)
+            restoring.add_wait(entries[-1])
+        for entry in sorted(entries, key=attrgetter("arrival")):
+            store.enter(entry)
         for tube in store.tubes.values():
             must(tube.is_needed, "a tube is not needed")
-            must(not (tube.waiters and tube.gives), "a worker waits although a job is ready")
+            must(not (tube.waiters and tube.is_available), "a worker waits although a job is ready")

@@ -77,7 +77,7 @@ class JobStore:
         self.core = core
         self.jobs: dict[int, Job] = {}
         self.tubes: SortedDict[str, Tube] = SortedDict()
-        self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.tidy)
+        self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -92,8 +92,8 @@ class JobStore:
         self.kicked = EntryBudget()
         self.purged = EntryBudget()
         self.timers: Mapping[int, Callable[[Any], None]] = {
-            JOB_DUE: self._fell_due,
-            JOB_TTR: self._ran_out,
+            JOB_DUE: self._on_due,
+            JOB_TTR: self._on_ttr,
             TUBE_RESUMES: self.resumed,
         }
 
@@ -107,7 +107,7 @@ class JobStore:
             self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs)
         return tube
 
-    def tidy(self, tube: Tube) -> None:
+    def remove_if_unused(self, tube: Tube) -> None:
         """Remove a tube that is no longer needed."""
         if not tube.is_needed:
             del self.tubes[tube.name]
@@ -123,33 +123,33 @@ class JobStore:
         tube.pause = None
         self.core.events.append(Event("resumed", KIND, tube.name))
         self._wake(tube)
-        self.tidy(tube)
+        self.remove_if_unused(tube)
 
-    def enter(self, place: TubeQueueEntry) -> None:
+    def enter(self, entry: TubeQueueEntry) -> None:
         """Add a queue entry to the queues of its tubes."""
-        for tube in place.tubes:
-            tube.waiters.insert(tube.rank(place), place)
+        for tube in entry.tubes:
+            tube.waiters.insert(tube.rank(entry), entry)
         self.waiters += 1
 
-    def leave(self, place: TubeQueueEntry) -> None:
+    def leave(self, entry: TubeQueueEntry) -> None:
         """Remove a queue entry from the queues of its tubes."""
         self.waiters -= 1
-        for tube in place.tubes:
-            del tube.waiters[tube.rank(place)]
-            self.tidy(tube)
+        for tube in entry.tubes:
+            del tube.waiters[tube.rank(entry)]
+            self.remove_if_unused(tube)
 
-    def places(self) -> Iterator[TubeQueueEntry]:
+    def entries(self) -> Iterator[TubeQueueEntry]:
         """Yield all queue entries by their first tube, in queue order."""
         return (
-            place
+            entry
             for name, tube in self.tubes.items()
-            for place in tube.waiters
-            if place.name == name
+            for entry in tube.waiters
+            if entry.name == name
         )
 
     def _wake(self, tube: Tube) -> None:
-        if tube.waiters and tube.gives:
-            self.core.unsettle(KIND, tube.name)
+        if tube.waiters and tube.is_available:
+            self.core.mark_dirty(KIND, tube.name)
 
     # Adding and removing jobs.
 
@@ -176,7 +176,7 @@ class JobStore:
         """Remove a job in any state."""
         hold = job.hold
         if hold is None:
-            self.step_out(job)
+            self.dequeue(job)
         else:
             self.end_hold(job)
         del self.jobs[job.id]
@@ -184,7 +184,7 @@ class JobStore:
         if job.has_live_key:
             self._forget_key(job)
         self.emit(why, job, hold)
-        self.tidy(job.tube)
+        self.remove_if_unused(job.tube)
 
     def _weigh(self, job: Job, sign: int) -> None:
         """Add the size of a job to the totals, or subtract it."""
@@ -202,25 +202,25 @@ class JobStore:
 
     # Transitions. A job is always in the queue of its state, except during a transition.
 
-    def step_in(self, job: Job) -> None:
+    def enqueue(self, job: Job) -> None:
         """Add a job to the queue of its state."""
         self._count(job, 1)
-        job.tube.lines[job.state].add(job)
+        job.tube.queues[job.state].add(job)
 
-    def step_in_all(self, jobs: Iterable[Job]) -> None:
+    def enqueue_all(self, jobs: Iterable[Job]) -> None:
         """Add the jobs of a snapshot to their queues; three times as fast as one by one."""
-        lines: dict[tuple[str, int], list[int]] = {}
+        queues: dict[tuple[str, int], list[int]] = {}
         for job in jobs:
             self._count(job, 1)
-            lines.setdefault((job.tube.name, job.state), []).append(job.entry)
-        for (name, state), entries in lines.items():
-            self.tubes[name].lines[state].fill(entries)
+            queues.setdefault((job.tube.name, job.state), []).append(job.entry)
+        for (name, state), entries in queues.items():
+            self.tubes[name].queues[state].fill(entries)
 
-    def step_out(self, job: Job) -> None:
+    def dequeue(self, job: Job) -> None:
         """Remove a job from its queue."""
         tube, state = job.tube, job.state
         self._count(job, -1)
-        tube.lines[state].remove(job)
+        tube.queues[state].remove(job)
         if state == DELAYED:
             self._forget_date(job)
             self.arm(tube)
@@ -249,12 +249,12 @@ class JobStore:
         """
         tube = job.tube
         if delay_ms <= 0:
-            job.stand_ready()
-            self.step_in(job)
+            job.mark_ready()
+            self.enqueue(job)
             self._wake(tube)
         else:
-            job.stand_delayed(self.core.now_ms + delay_ms)
-            self.step_in(job)
+            job.mark_delayed(self.core.now_ms + delay_ms)
+            self.enqueue(job)
             self.arm(tube)
             if at_ms is not None:
                 self.set_date(job, at_ms)
@@ -262,13 +262,13 @@ class JobStore:
     def bury(self, job: Job) -> None:
         """Bury a job, after all other buried jobs."""
         self.burials += 1
-        job.stand_buried(self.burials)
-        self.step_in(job)
+        job.mark_buried(self.burials)
+        self.enqueue(job)
 
     def kick(self, job: Job) -> None:
         """Make a buried or delayed job ready."""
-        self.step_out(job)
-        job.past.kicks += 1
+        self.dequeue(job)
+        job.counters.kicks += 1
         self.emit("kicked", job)
         self.make_ready(job)
 
@@ -282,18 +282,18 @@ class JobStore:
         hold_ms: int | None = None,
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes, ordered as if they were one."""
-        giving = [tube for tube in tubes if tube.gives]
-        if not giving:
+        available = [tube for tube in tubes if tube.is_available]
+        if not available:
             return ()
         if session is not None:
             # The queue entry of a waiting session is counted until it gets its first job.
-            room = limits.OWNED_PER_SESSION_MAX - session.things
+            room = limits.OWNED_PER_SESSION_MAX - session.size
             limit = min(limit, max(room, 1))
         taken: list[Reservation] = []
         size = 0
         while len(taken) < limit:
             best: Job | None = None
-            for tube in giving:
+            for tube in available:
                 first = tube.ready.first()
                 if first is not None and (best is None or first.entry < best.entry):
                     best = first
@@ -309,17 +309,17 @@ class JobStore:
         """Reserve a job for `hold_ms`, by default for its TTR."""
         core, tube = self.core, job.tube
         lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
-        self.step_out(job)
+        self.dequeue(job)
         token = core.tokens.next()
         session_id = None if session is None else session.id
         hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms)
-        past = job.past
-        past.attempts += 1
-        job.stand_held(hold)
-        self.step_in(job)
+        counters = job.counters
+        counters.attempts += 1
+        job.mark_reserved(hold)
+        self.enqueue(job)
         self.arm_hold(hold)
         if session is not None:
-            session.took((KIND, tube.name, str(job.id)), token)
+            session.add_grant((KIND, tube.name, str(job.id)), token)
         self.emit("reserved", job, hold)
         return Reservation(
             job.id,
@@ -329,9 +329,9 @@ class JobStore:
             token,
             lasts_ms,
             job.priority,
-            past.attempts,
+            counters.attempts,
             job.key,
-            past.failures,
+            counters.failures,
             job.dead_letter,
         )
 
@@ -344,11 +344,11 @@ class JobStore:
         core, hold = self.core, job.hold
         assert hold is not None, "the job is not reserved"
         core.deadlines.disarm(hold)
-        self.step_out(job)
+        self.dequeue(job)
         job.hold = None
         session = self.session_of(hold)
         if session is not None:
-            session.lost((KIND, job.tube.name, str(job.id)))
+            session.remove_grant((KIND, job.tube.name, str(job.id)))
         return hold
 
     def session_of(self, hold: Hold) -> Session | None:
@@ -364,10 +364,10 @@ class JobStore:
         worker = failure.worker
         if worker is None and session is not None:
             worker = session.name or session.id
-        past = job.past
+        counters = job.counters
         self._weigh(job, -1)
-        past.failures += 1
-        past.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
+        counters.failures += 1
+        counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
         self._weigh(job, 1)
 
     def give_up(self, job: Job) -> bool:
@@ -382,15 +382,15 @@ class JobStore:
         letter = job.dead_letter
         if letter is None:
             return False
-        past = job.past
-        if past.failures < letter.after:
+        counters = job.counters
+        if counters.failures < letter.after:
             return False
         if letter.tube not in self.tubes and self.core.full("tubes", limits.TUBES_MAX, letter.tube):
             return False
         source = job.tube
         if job.has_live_key:
             self._forget_key(job)
-        past.came_from = source.name
+        counters.came_from = source.name
         job.dead_letter = None
         self._weigh(job, -1)
         job.tube = tube = self.tube(letter.tube)
@@ -398,7 +398,7 @@ class JobStore:
         tube.total += 1
         self.emit("dead_lettered", job, came_from=source.name)
         self.make_ready(job)
-        self.tidy(source)
+        self.remove_if_unused(source)
         return True
 
     # Dates.
@@ -420,7 +420,7 @@ class JobStore:
         at_ms: int = self.dates[0] >> ID_BITS
         return at_ms + limits.JOB_DATE_MARGIN_MS
 
-    def meet_date(self) -> bool:
+    def process_date(self) -> bool:
         """Make the first job with a past date ready; return False if there is none."""
         core, next_ms = self.core, self.next_date_ms()
         if next_ms is None or next_ms > core.wall_ms:
@@ -431,7 +431,7 @@ class JobStore:
         assert job.at_ms is not None
         compat.set_due(job, core.now_ms - (core.wall_ms - job.at_ms))
         self.due.count += 1
-        self.step_out(job)
+        self.dequeue(job)
         self.make_ready(job)
         self.emit("due", job)
         return True
@@ -456,7 +456,7 @@ class JobStore:
             tube.due = DelayTimer(tube, first.entry, at_ms)
             self.core.deadlines.arm(JOB_DUE, first.id, tube.due)
 
-    def _fell_due(self, due: DelayTimer) -> None:
+    def _on_due(self, due: DelayTimer) -> None:
         """Make the first delayed job of a tube ready, unless the budget of this entry is used up."""
         tube = due.tube
         tube.due = None
@@ -472,11 +472,11 @@ class JobStore:
             self.emit("due", job)
         self.arm(tube, is_now=has_room)
 
-    def _ran_out(self, hold: Hold) -> None:
+    def _on_ttr(self, hold: Hold) -> None:
         """End a reservation whose TTR is exceeded."""
         job = self.jobs[hold.job]
         self.end_hold(job)
-        job.past.timeouts += 1
+        job.counters.timeouts += 1
         self.timeouts += 1
         lasted_ms = self.core.now_ms - hold.since_ms
         why = Failure(TIME_TO_RUN_EXCEEDED, f"not finished after {lasted_ms} ms")

@@ -91,7 +91,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         return None
 
     @property
-    def past(self) -> JobCounters:
+    def counters(self) -> JobCounters:
         """Return the counters, to be changed."""
         if self.history is None:
             self.history = JobCounters()
@@ -110,23 +110,23 @@ class Job(msgspec.Struct, gc=False, eq=False):
         """Whether other jobs of the tube cannot have its key. A dead letter does not reserve its key."""
         return self.key is not None and (self.history is None or self.history.came_from is None)
 
-    def stand_ready(self) -> None:
+    def mark_ready(self) -> None:
         """Set the entry for the ready queue: by priority, then by id."""
         self.state = READY
         self.entry = self.priority << 2 * ID_BITS | self.id
 
-    def stand_delayed(self, due_ms: int) -> None:
+    def mark_delayed(self, due_ms: int) -> None:
         """Set the entry for the delayed queue: by due time, then by id."""
         self.state = DELAYED
         self.entry = due_ms << ID_BITS | self.id
 
-    def stand_held(self, hold: Hold) -> None:
+    def mark_reserved(self, hold: Hold) -> None:
         """Set the entry for the reserved queue: in order of reservation."""
         self.state = RESERVED
         self.hold = hold
         self.entry = hold.token << ID_BITS | self.id
 
-    def stand_buried(self, number: int) -> None:
+    def mark_buried(self, number: int) -> None:
         """Set the entry for the buried queue: in order of burial."""
         self.state = BURIED
         self.entry = number << ID_BITS | self.id
@@ -225,7 +225,7 @@ class TubeQueueEntry(QueueEntry):
         """Names of its tubes."""
         return tuple(tube.name for tube in self.tubes)
 
-    def stands(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
+    def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Yield each tube with the position in its queue."""
         for tube in self.tubes:
             yield tube.name, tube.rank(self) + 1
@@ -237,7 +237,7 @@ class Tube:
 
     Attributes:
         number: tubes are numbered in order of creation.
-        lines: queues of jobs by state.
+        queues: queues of jobs by state.
         ready, delayed: two of these queues.
         waiters: in order of arrival.
         keys: ids of jobs by key; None if empty.
@@ -261,16 +261,16 @@ class Tube:
     keepers: dict[str, int] | None = None
     due: DelayTimer | None = None
     pause: PauseTimer | None = None
-    lines: tuple[JobQueue, ...] = field(init=False)
+    queues: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)
     delayed: JobQueue = field(init=False)
 
     def __post_init__(self, jobs: dict[int, Job]) -> None:
-        self.lines = tuple(JobQueue(jobs) for _ in STATES)
-        self.ready, self.delayed = self.lines[READY], self.lines[DELAYED]
+        self.queues = tuple(JobQueue(jobs) for _ in STATES)
+        self.ready, self.delayed = self.queues[READY], self.queues[DELAYED]
 
     @property
-    def gives(self) -> bool:
+    def is_available(self) -> bool:
         """Whether a job can be reserved now."""
         return self.pause is None and len(self.ready) > 0
 
@@ -279,15 +279,15 @@ class Tube:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        return any(map(len, self.lines))
+        return any(map(len, self.queues))
 
     def job_of(self, key: str) -> int | None:
         """Return the id of the job with this key."""
         return None if self.keys is None else self.keys.get(key)
 
-    def rank(self, place: TubeQueueEntry) -> int:
+    def rank(self, entry: TubeQueueEntry) -> int:
         """Return the number of waiters ahead."""
-        return bisect_left(self.waiters, place.arrival, key=_by_arrival)
+        return bisect_left(self.waiters, entry.arrival, key=_by_arrival)
 
     def paused_for(self, now_ms: int) -> tuple[int, int]:
         """Return the length of the pause and its remaining time; 0 if not paused."""

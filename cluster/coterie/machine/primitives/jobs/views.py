@@ -41,8 +41,8 @@ class JobViews:
         tube = self._store.tubes.get(name)
         if tube is None:
             return []
-        line = tube.lines[STATES.index(state)]
-        return [_view(job, now_ms) for job in line.after(after, limit)]
+        queue = tube.queues[STATES.index(state)]
+        return [_view(job, now_ms) for job in queue.after(after, limit)]
 
     def tube(self, name: str, now_ms: int) -> TubeView | None:
         """Return one tube, or None."""
@@ -53,10 +53,10 @@ class JobViews:
         paused_for_ms, resumes_in_ms = tube.paused_for(now_ms)
         return TubeView(
             tube=name,
-            ready=len(tube.lines[READY]),
-            delayed=len(tube.lines[DELAYED]),
-            reserved=len(tube.lines[RESERVED]),
-            buried=len(tube.lines[BURIED]),
+            ready=len(tube.queues[READY]),
+            delayed=len(tube.queues[DELAYED]),
+            reserved=len(tube.queues[RESERVED]),
+            buried=len(tube.queues[BURIED]),
             urgent=tube.urgent,
             waiting=len(waiters),
             total_jobs=tube.total,

@@ -47,9 +47,9 @@ from coterie.machine.kernel.primitive import (
     Primitive,
     Record,
     Table,
-    Weighed,
+    WeightedRows,
     row_of,
-    thing_in,
+    target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Owned, Session
@@ -83,7 +83,7 @@ class _GrantRecord(Record):
     note: str | None = None
 
 
-class _PlaceRecord(Record):
+class _EntryRecord(Record):
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 
     name: str
@@ -95,7 +95,7 @@ class _PlaceRecord(Record):
     note: str | None = None
 
 
-_row_of_place = row_of(_PlaceRecord)
+_row_of_entry = row_of(_EntryRecord)
 
 
 class Locks(Primitive):
@@ -109,22 +109,22 @@ class Locks(Primitive):
         self._by_name = self._table.by_name
         self.names = self._table.names
         self.queries = LockQueries(core, self._table)
-        self._several = MultiLocks(core, self._table)
+        self._multi = MultiLocks(core, self._table)
         self.handlers = {
             AcquireLock: self.acquire,
             ReleaseLock: self.release,
-            **self._several.handlers,
+            **self._multi.handlers,
         }
         self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
-        thing = thing_in(KIND, "name")
+        target = target_in(KIND, "name")
         self.checks = {
-            AcquireLock: Check(thing, self._would_refuse_to_grant),
-            ReleaseLock: Check(thing, self._would_refuse_to_release),
+            AcquireLock: Check(target, self._would_refuse_to_grant),
+            ReleaseLock: Check(target, self._would_refuse_to_release),
         }
         self.tables = (
             Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
-            self._several.snapshot_table,
-            Table("lock places", _PlaceRecord, self._dump_places, self._load_places),
+            self._multi.snapshot_table,
+            Table("lock places", _EntryRecord, self._dump_entries, self._load_entries),
         )
 
     @property
@@ -143,60 +143,60 @@ class Locks(Primitive):
         core, name, shared = self._core, command.name, command.shared
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         token = session.owned.get((KIND, name, ""))
         if token is not None:
             return self._acquire_again(session, command, token)
         lock = self._by_name.get(name)
-        place = None if lock is None or lock.places is None else lock.places.get(session.id)
-        if place is None and (refusal := core.no_room(session)) is not None:
+        entry = None if lock is None or lock.entries is None else lock.entries.get(session.id)
+        if entry is None and (refusal := core.check_session_limit(session)) is not None:
             return refusal
         if lock is None:
             if (refusal := core.full("locks", limits.LOCKS_MAX, name)) is not None:
                 return refusal
-            if core.left.by_owner:
-                core.left.forget(core.arrival(session.id, KIND, name)[0])
+            if core.kept_positions.by_owner:
+                core.kept_positions.forget(core.arrival(session.id, KIND, name)[0])
             return self._table.grant(self._table.new(name), session, name, shared, command.note)
         arrival, since_ms = core.arrival(session.id, KIND, name)
-        if place is None:
+        if entry is None:
             rank = rank_of(lock, command.priority, arrival)
             if rank == 0 and is_compatible(lock, shared):
-                core.left.forget(arrival)
+                core.kept_positions.forget(arrival)
                 return self._table.grant(lock, session, name, shared, command.note)
         else:
-            rank = rank_of(lock, place.priority, place.arrival)
+            rank = rank_of(lock, entry.priority, entry.arrival)
         if command.wait_ms <= 0:
             return self._table.refusal(lock, name, session.id, rank)
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        if place is None:
+        if entry is None:
             if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
                 return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
-            place = LockQueueEntry(
+            entry = LockQueueEntry(
                 name, session.id, arrival, since_ms, shared, command.priority, command.note
             )
-            self._table.enter(lock, place)
-        return core.park(place, command.wait_ms)
+            self._table.enter(lock, entry)
+        return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseLock, _: RequestId) -> LockReleased | Refusal:
         """Release the lock, if the session holds it under this token."""
         core, name, token = self._core, command.name, command.token
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
-        thing = (KIND, name, "")
-        if session.owned.get(thing) != token:
+            return core.session_refusal(command.session)
+        owned_key = (KIND, name, "")
+        if session.owned.get(owned_key) != token:
             return not_released(self._by_name.get(name), name, session, token)
-        session.lost(thing)
+        session.remove_grant(owned_key)
         self._table.take(name, token, session, "released")
         core.events.append(Event("released", KIND, name, session.id, token))
         return LockReleased(name)
 
     # The interface of primitives.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release the grant of a session that has ended, or one that is taken by force."""
-        name = thing[1]
+        name = owned_key[1]
         why: GrantEnd = "expired" if session.has_expired else "closed"
         self._table.take(
             name, token, session, "revoked" if self._core.sessions.get(session.id) else why
@@ -209,69 +209,69 @@ class Locks(Primitive):
         for token, grant in () if lock is None else lock.holders.items():
             yield Grant(self._core.holder(grant.session), (KIND, name, ""), token)
 
-    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
         """Return whether a session holds a revoked lock, perhaps with the token of an upgrade."""
-        return session.owned.get(thing) in (session.revoked or ())
+        return session.owned.get(owned_key) in (session.revoked or ())
 
-    def leave(self, place: LockEntry) -> None:
+    def leave(self, entry: LockEntry) -> None:
         """Remove an entry from its queue, or from all its queues."""
-        if isinstance(place, MultiLockWait):
-            self._several.leave(place)
+        if isinstance(entry, MultiLockWait):
+            self._multi.leave(entry)
             return
-        self._table.remove(self._by_name[place.name], place)
-        self._core.unsettle(KIND, place.name)
+        self._table.remove(self._by_name[entry.name], entry)
+        self._core.mark_dirty(KIND, entry.name)
 
     def settle(self, name: str) -> None:
         """Grant the lock to the first waiter, and to compatible ones directly after it."""
         core, table, lock = self._core, self._table, self._by_name.get(name)
         while lock is not None and lock.queue:
-            place = lock.queue[0][2]
-            if isinstance(place, MultiLockWait):
-                if not self._several.may_go(place):
+            entry = lock.queue[0][2]
+            if isinstance(entry, MultiLockWait):
+                if not self._multi.is_grantable(entry):
                     break
-            elif not is_compatible(lock, place.shared) and not is_alone(lock, place.session):
+            elif not is_compatible(lock, entry.shared) and not is_alone(lock, entry.session):
                 break
-            session = core.living(place)
+            session = core.grantable_session(entry)
             if session is None:
                 continue  # Its end removed the entry.
-            if isinstance(place, MultiLockWait):
-                self._several.serve(place, session)
+            if isinstance(entry, MultiLockWait):
+                self._multi.serve(entry, session)
             else:
-                self._serve(lock, place, session)
+                self._serve(lock, entry, session)
         if table.candidates:
-            self._several.serve_candidates()
+            self._multi.serve_candidates()
         if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
             table.forget(name)
 
-    def position(self, place: LockEntry) -> int:
+    def position(self, entry: LockEntry) -> int:
         """Return the position in the queue, from 1; for several queues, the last one."""
-        if isinstance(place, MultiLockWait):
-            return self._several.position(place)
-        return rank_of(self._by_name[place.name], place.priority, place.arrival) + 1
+        if isinstance(entry, MultiLockWait):
+            return self._multi.position(entry)
+        return rank_of(self._by_name[entry.name], entry.priority, entry.arrival) + 1
 
-    def too_late(self, place: LockEntry) -> LockHeld | LocksHeld:
+    def on_timeout(self, entry: LockEntry) -> LockHeld | LocksHeld:
         """Return the refusal of a wait that timed out."""
-        if isinstance(place, MultiLockWait):
-            return self._several.too_late(place)
-        lock = self._by_name[place.name]
-        rank = rank_of(lock, place.priority, place.arrival)
-        return self._table.refusal(lock, place.name, place.session, rank)
+        if isinstance(entry, MultiLockWait):
+            return self._multi.on_timeout(entry)
+        lock = self._by_name[entry.name]
+        rank = rank_of(lock, entry.priority, entry.arrival)
+        return self._table.refusal(lock, entry.name, entry.session, rank)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of each queue, then those for several locks."""
         singles = (
-            place
+            entry
             for _, lock in self
-            for _, _, place in lock.queue
-            if isinstance(place, LockQueueEntry)
+            for _, _, entry in lock.queue
+            if isinstance(entry, LockQueueEntry)
         )
-        return chain(singles, self._several.places())
+        return chain(singles, self._multi.entries())
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for exclusive mode and the default priority."""
         return self._would_refuse_to_grant(AcquireLock(session, name))
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders and waiters that block a session.
 
         Without an entry, this is for exclusive mode and the default priority. All waiters block an
@@ -280,17 +280,17 @@ class Locks(Primitive):
         lock, owner = self._by_name.get(name), self._core.sessions.get(session)
         if lock is None or owner is None:
             return
-        shared = isinstance(place, LockQueueEntry | MultiLockWait) and _is_shared(place, name)
+        shared = isinstance(entry, LockQueueEntry | MultiLockWait) and _is_shared(entry, name)
         own = self._table.own(owner, name)
         if is_enough(own, shared):
             return
-        is_new = place is None and own is None
+        is_new = entry is None and own is None
         rank = (0, self._core.arrival(session, KIND, name)[0])
         for grant in lock.holders.values():
             if grant.session != session and not (shared and grant.shared):
                 yield Blocker(grant.session, grant.token, grant.since_ms, None, grant.note)
         for position, (priority, arrival, other) in enumerate(lock.queue, 1):
-            if other is place or (is_new and (priority, arrival) > rank):
+            if other is entry or (is_new and (priority, arrival) > rank):
                 return
             if other.session != session:
                 yield Blocker(other.session, None, other.since_ms, position)
@@ -369,20 +369,20 @@ class Locks(Primitive):
         rank = rank_of(lock, command.priority, arrival)
         return self._table.refusal(lock, name, session.id, rank)
 
-    def _serve(self, lock: Lock, place: LockQueueEntry, session: Session) -> None:
-        table, name = self._table, place.name
-        table.remove(lock, place)
+    def _serve(self, lock: Lock, entry: LockQueueEntry, session: Session) -> None:
+        table, name = self._table, entry.name
+        table.remove(lock, entry)
         if (own := table.own(session, name)) is not None:
             # It has waited for exclusive mode since before it was granted shared mode.
-            self._core.grant(place, table.upgrade(lock, session, own.token, place.note))
+            self._core.grant(entry, table.upgrade(lock, session, own.token, entry.note))
         else:
-            self._core.grant(place, table.grant(lock, session, name, place.shared, place.note))
+            self._core.grant(entry, table.grant(lock, session, name, entry.shared, entry.note))
 
     def _would_refuse_to_grant(self, command: AcquireLock) -> Refusal | None:
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         lock = self._by_name.get(name)
         token = session.owned.get((KIND, name, ""))
         if token is not None:
@@ -390,24 +390,28 @@ class Locks(Primitive):
             is_enough = command.shared or not lock.holders[token].shared
             if is_enough or (len(lock.holders) == 1 and not lock.queue):
                 return None
-        place = None if lock is None or lock.places is None else lock.places.get(session.id)
-        if token is None and place is None and (refusal := core.no_room(session)) is not None:
+        entry = None if lock is None or lock.entries is None else lock.entries.get(session.id)
+        if (
+            token is None
+            and entry is None
+            and (refusal := core.check_session_limit(session)) is not None
+        ):
             return refusal
         if lock is None:
             return core.full("locks", limits.LOCKS_MAX, name)
-        if place is None:
+        if entry is None:
             arrival, _ = core.arrival(session.id, KIND, name)
             rank = rank_of(lock, command.priority, arrival)
             if token is None and rank == 0 and is_compatible(lock, command.shared):
                 return None
         else:
-            rank = rank_of(lock, place.priority, place.arrival)
+            rank = rank_of(lock, entry.priority, entry.arrival)
         return self._table.refusal(lock, name, session.id, rank)
 
     def _would_refuse_to_release(self, command: ReleaseLock) -> Refusal | None:
         session = self._core.sessions.get(command.session)
         if session is None:
-            return self._core.gone(command.session)
+            return self._core.session_refusal(command.session)
         if session.owned.get((KIND, command.name, "")) == command.token:
             return None
         lock = self._by_name.get(command.name)
@@ -415,7 +419,7 @@ class Locks(Primitive):
 
     # Snapshots.
 
-    def _dump_grants(self) -> Weighed:
+    def _dump_grants(self) -> WeightedRows:
         for name, lock in self:
             for grant in lock.holders.values():
                 yield (
@@ -440,19 +444,19 @@ class Locks(Primitive):
                 record.session, record.token, record.shared, record.since_ms, record.note
             )
 
-    def _dump_places(self) -> Weighed:
+    def _dump_entries(self) -> WeightedRows:
         for _, lock in self:
-            for _, _, place in lock.queue:
-                if isinstance(place, LockQueueEntry):
-                    yield 1, _row_of_place(place)
+            for _, _, entry in lock.queue:
+                if isinstance(entry, LockQueueEntry):
+                    yield 1, _row_of_entry(entry)
 
-    def _load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+    def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         holders: dict[str, dict[str, LockGrant]] = {}
         for record in records:
-            place = LockQueueEntry(**asdict(record))
+            entry = LockQueueEntry(**asdict(record))
             lock = self._by_name[record.name]
             must(
-                lock.places is None or record.session not in lock.places,
+                lock.entries is None or record.session not in lock.entries,
                 "a session waits for a lock twice",
             )
             if record.name not in holders:
@@ -461,8 +465,8 @@ class Locks(Primitive):
                 not is_enough(holders[record.name].get(record.session), record.shared),
                 "a session holds a lock and waits for it",
             )
-            self._table.enter(lock, place)
-            restoring.stand(place)
+            self._table.enter(lock, entry)
+            restoring.add_wait(entry)
         for _, lock in self:
             head = lock.queue[0][2] if lock.queue else None
             must(
@@ -470,10 +474,10 @@ class Locks(Primitive):
                 or not (is_compatible(lock, head.shared) or is_alone(lock, head.session)),
                 "a waiter could have been granted the lock",
             )
-        self._several.verify()
+        self._multi.verify()
 
 
-def _is_shared(place: LockEntry, name: str) -> bool:
-    if isinstance(place, LockQueueEntry):
-        return place.shared
-    return next(shared for own, shared, _ in place.lines if own == name)
+def _is_shared(entry: LockEntry, name: str) -> bool:
+    if isinstance(entry, LockQueueEntry):
+        return entry.shared
+    return next(shared for own, shared, _ in entry.locks if own == name)

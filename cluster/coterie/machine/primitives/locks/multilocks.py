@@ -30,7 +30,7 @@ from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refu
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Handler, Record, Table, Weighed
+from coterie.machine.kernel.primitive import Handler, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.waits import Parked
@@ -79,19 +79,19 @@ class MultiLocks:
         core, table = self._core, self._table
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         wants = _merged(command.locks)
-        place = self._queued.get(session.id, {}).get(wants)
-        if place is None:
+        entry = self._queued.get(session.id, {}).get(wants)
+        if entry is None:
             arrival, since_ms = core.arrival(session.id, KIND, *(name for name, _ in wants))
             rank = (command.priority, arrival)
-            if (refusal := self._no_room(session, wants)) is not None:
+            if (refusal := self._check_limits(session, wants)) is not None:
                 return refusal
         else:
-            rank = (place.priority, place.arrival)
+            rank = (entry.priority, entry.arrival)
         blocked = [name for name, shared in wants if not self._is_open(session, name, shared, rank)]
         if not blocked:
-            core.left.forget(rank[1])
+            core.kept_positions.forget(rank[1])
             return self._grant(session, wants)
         upgrades = any(
             name in blocked and not shared and table.own(session, name) is not None
@@ -101,99 +101,99 @@ class MultiLocks:
             return self._refusal(session.id, blocked, rank)
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        if place is None:
-            if (refusal := self._no_queue(session, wants)) is not None:
+        if entry is None:
+            if (refusal := self._check_queue_limits(session, wants)) is not None:
                 return refusal
-            lines = tuple(
+            locks = tuple(
                 (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
             )
-            place = MultiLockWait(
-                lines[0][0], session.id, arrival, since_ms, command.priority, lines
+            entry = MultiLockWait(
+                locks[0][0], session.id, arrival, since_ms, command.priority, locks
             )
-            self._enter(place)
-        return core.park(place, command.wait_ms)
+            self._enter(entry)
+        return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseLocks, _: RequestId) -> LocksReleased | Refusal:
         """Release all locks, if the session holds each under its token."""
         core = self._core
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         tokens = sorted(set(command.locks))
         for name, token in tokens:
             if session.owned.get((KIND, name, "")) != token:
                 return not_released(self._table.by_name.get(name), name, session, token)
         for name, token in tokens:
-            session.lost((KIND, name, ""))
+            session.remove_grant((KIND, name, ""))
             self._table.take(name, token, session, "released")
             core.events.append(Event("released", KIND, name, session.id, token))
         return LocksReleased(tuple(name for name, _ in tokens))
 
     # Called by `Locks`.
 
-    def may_go(self, place: MultiLockWait) -> bool:
+    def is_grantable(self, entry: MultiLockWait) -> bool:
         """Return whether all locks of an entry can be granted now."""
-        session = self._core.holder(place.session)
-        return self._may_go(place, lambda name: self._table.own(session, name))
+        session = self._core.holder(entry.session)
+        return self._is_grantable(entry, lambda name: self._table.own(session, name))
 
-    def serve(self, place: MultiLockWait, session: Session) -> None:
-        """Grant all locks of an entry. The caller has checked `may_go`, and that the session is live."""
+    def serve(self, entry: MultiLockWait, session: Session) -> None:
+        """Grant all locks of an entry. The caller has checked `is_grantable`, and that the session is live."""
         core, table = self._core, self._table
-        self._remove(place)
-        core.grant(place, self._grant(session, place.wants))
-        for name, _, lock in place.lines:
+        self._remove(entry)
+        core.grant(entry, self._grant(session, entry.wants))
+        for name, _, lock in entry.locks:
             # This may cover a separate request of the session for the lock.
-            single = None if lock.places is None else lock.places.get(session.id)
+            single = None if lock.entries is None else lock.entries.get(session.id)
             own = table.own(session, name)
             if single is not None and own is not None and is_enough(own, single.shared):
                 table.remove(lock, single)
                 core.granted_again(own.token)
                 core.grant(single, LockGranted(name, session.id, own.token, own.shared))
-            core.unsettle(KIND, name)
+            core.mark_dirty(KIND, name)
 
     def serve_candidates(self) -> None:
         """Grant the locks of entries whose session was granted one of them by another request."""
         candidates = self._table.candidates
         while candidates:
-            place = candidates.pop(next(iter(candidates)))
-            if place.is_queued and self.may_go(place):
-                session = self._core.living(place)
+            entry = candidates.pop(next(iter(candidates)))
+            if entry.is_queued and self.is_grantable(entry):
+                session = self._core.grantable_session(entry)
                 if session is not None:
-                    self.serve(place, session)
+                    self.serve(entry, session)
 
-    def leave(self, place: MultiLockWait) -> None:
+    def leave(self, entry: MultiLockWait) -> None:
         """Remove an entry from all its queues."""
-        self._remove(place)
-        for name in place.names:
-            self._core.unsettle(KIND, name)
+        self._remove(entry)
+        for name in entry.names:
+            self._core.mark_dirty(KIND, name)
 
-    def position(self, place: MultiLockWait) -> int:
+    def position(self, entry: MultiLockWait) -> int:
         """Return the last of its positions in the queues of missing locks, from 1."""
-        session = self._core.sessions.owner(place.session)
+        session = self._core.sessions.owner(entry.session)
         ranks = [
-            rank_of(lock, place.priority, place.arrival)
-            for name, shared, lock in place.lines
+            rank_of(lock, entry.priority, entry.arrival)
+            for name, shared, lock in entry.locks
             # A session that is being ended holds nothing any more.
             if session is None or not is_enough(self._table.own(session, name), shared)
         ]
         return 1 + max(ranks, default=0)
 
-    def too_late(self, place: MultiLockWait) -> LocksHeld:
+    def on_timeout(self, entry: MultiLockWait) -> LocksHeld:
         """Return the refusal of a wait that timed out."""
-        session = self._core.holder(place.session)
-        rank = (place.priority, place.arrival)
+        session = self._core.holder(entry.session)
+        rank = (entry.priority, entry.arrival)
         blocked = [
-            name for name, shared in place.wants if not self._is_open(session, name, shared, rank)
+            name for name, shared in entry.wants if not self._is_open(session, name, shared, rank)
         ]
         # The last missing lock may have been released in this step. Timeouts come first.
-        return self._refusal(session.id, blocked or [place.name], rank)
+        return self._refusal(session.id, blocked or [entry.name], rank)
 
-    def places(self) -> Iterator[MultiLockWait]:
+    def entries(self) -> Iterator[MultiLockWait]:
         """Iterate over the entries, by their first lock and in queue order."""
         for name, lock in self._table:
-            for _, _, place in lock.queue:
-                if isinstance(place, MultiLockWait) and place.name == name:
-                    yield place
+            for _, _, entry in lock.queue:
+                if isinstance(entry, MultiLockWait) and entry.name == name:
+                    yield entry
 
     def verify(self) -> None:
         """Check, after a load, that no entry waits without need.
@@ -201,21 +201,23 @@ class MultiLocks:
         Raises:
             ValueError: an entry could have been granted.
         """
-        for place in self.places():
+        for entry in self.entries():
             own: dict[str, LockGrant] = {}
-            for name, _, lock in place.lines:
+            for name, _, lock in entry.locks:
                 for grant in lock.holders.values():
-                    if grant.session == place.session:
+                    if grant.session == entry.session:
                         own[name] = grant
-            must(not self._may_go(place, own.get), "a waiter could have been granted the lock")
+            must(
+                not self._is_grantable(entry, own.get), "a waiter could have been granted the lock"
+            )
 
     # Implementation.
 
-    def _may_go(self, place: MultiLockWait, own: Callable[[str], LockGrant | None]) -> bool:
-        for name, shared, lock in place.lines:
+    def _is_grantable(self, entry: MultiLockWait, own: Callable[[str], LockGrant | None]) -> bool:
+        for name, shared, lock in entry.locks:
             if is_enough(own(name), shared):
                 continue
-            if lock.queue[0][2] is not place or not _fits(lock, place.session, shared):
+            if lock.queue[0][2] is not entry or not _fits(lock, entry.session, shared):
                 return False
         return True
 
@@ -226,15 +228,15 @@ class MultiLocks:
             return True
         return rank_of(lock, *rank) == 0 and _fits(lock, session.id, shared)
 
-    def _no_room(self, session: Session, wants: Wants) -> QueueFull | None:
+    def _check_limits(self, session: Session, wants: Wants) -> QueueFull | None:
         core, table = self._core, self._table
         new = sum((KIND, name, "") not in session.owned for name, _ in wants)
-        if session.things + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
+        if session.size + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         absent = [name for name, _ in wants if name not in table.by_name]
         return core.full("locks", limits.LOCKS_MAX, *absent)
 
-    def _no_queue(self, session: Session, wants: Wants) -> QueueFull | None:
+    def _check_queue_limits(self, session: Session, wants: Wants) -> QueueFull | None:
         if len(self._queued.get(session.id, ())) >= limits.MULTI_WAITS_PER_SESSION_MAX:
             return QueueFull(
                 "waits for several locks of a session", limits.MULTI_WAITS_PER_SESSION_MAX
@@ -268,54 +270,54 @@ class MultiLocks:
         held: LockHeld = self._table.refusal(lock, name, session, rank_of(lock, *rank))
         return LocksHeld(held, tuple(blocked))
 
-    def _enter(self, place: MultiLockWait) -> None:
-        self._queued.setdefault(place.session, {})[place.wants] = place
-        place.is_queued = True
-        for _, _, lock in place.lines:
-            self._table.enter(lock, place)
+    def _enter(self, entry: MultiLockWait) -> None:
+        self._queued.setdefault(entry.session, {})[entry.wants] = entry
+        entry.is_queued = True
+        for _, _, lock in entry.locks:
+            self._table.enter(lock, entry)
 
-    def _remove(self, place: MultiLockWait) -> None:
-        place.is_queued = False
-        of_session = self._queued[place.session]
-        del of_session[place.wants]
+    def _remove(self, entry: MultiLockWait) -> None:
+        entry.is_queued = False
+        of_session = self._queued[entry.session]
+        del of_session[entry.wants]
         if not of_session:
-            del self._queued[place.session]
-        for _, _, lock in place.lines:
-            self._table.remove(lock, place)
+            del self._queued[entry.session]
+        for _, _, lock in entry.locks:
+            self._table.remove(lock, entry)
 
     # Snapshots.
 
-    def _dump(self) -> Weighed:
-        for place in self.places():
-            names = [name for name, _, _ in place.lines]
-            shared = [shared for _, shared, _ in place.lines]
+    def _dump(self) -> WeightedRows:
+        for entry in self.entries():
+            names = [name for name, _, _ in entry.locks]
+            shared = [shared for _, shared, _ in entry.locks]
             yield (
                 1 + len(names),
-                [place.session, names, shared, place.priority, place.arrival, place.since_ms],
+                [entry.session, names, shared, entry.priority, entry.arrival, entry.since_ms],
             )
 
     def _load(self, records: Iterable[_MultiRecord], restoring: Restoring) -> None:
         table = self._table
-        places: list[MultiLockWait] = []
+        entries: list[MultiLockWait] = []
         for record in records:
             wants = tuple(zip(record.names, record.shared, strict=False))
             must(len(record.names) == len(record.shared) > 0, "a queue entry has no locks or modes")
             must(wants == _merged(wants), "the locks of a queue entry are not in order of name")
-            lines = tuple(
+            locks = tuple(
                 (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
             )
-            place = MultiLockWait(
-                lines[0][0], record.session, record.arrival, record.since_ms, record.priority, lines
+            entry = MultiLockWait(
+                locks[0][0], record.session, record.arrival, record.since_ms, record.priority, locks
             )
-            places.append(place)
-            restoring.stand(place)
+            entries.append(entry)
+            restoring.add_wait(entry)
         # The entries of a session are served in order of arrival.
-        for place in sorted(places, key=attrgetter("arrival")):
+        for entry in sorted(entries, key=attrgetter("arrival")):
             must(
-                place.wants not in self._queued.get(place.session, {}),
+                entry.wants not in self._queued.get(entry.session, {}),
                 "a session waits for the same locks twice",
             )
-            self._enter(place)
+            self._enter(entry)
 
 
 def not_released(

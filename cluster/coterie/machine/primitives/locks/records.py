@@ -50,7 +50,7 @@ class MultiLockWait(QueueEntry):
     """A request for several locks, which is in the queue of each.
 
     Attributes:
-        lines: (name, shared, lock), by name. `name` is the first one.
+        locks: (name, shared, lock), by name. `name` is the first one.
         is_queued: it is in the queues.
     """
 
@@ -58,22 +58,22 @@ class MultiLockWait(QueueEntry):
 
     session: str
     priority: int
-    lines: tuple[tuple[str, bool, Lock], ...]
+    locks: tuple[tuple[str, bool, Lock], ...]
     is_queued: bool = False
 
     @property
     def wants(self) -> Wants:
         """The requested locks and modes."""
-        return tuple((name, shared) for name, shared, _ in self.lines)
+        return tuple((name, shared) for name, shared, _ in self.locks)
 
     @property
     def names(self) -> tuple[str, ...]:
         """Names of the requested locks."""
-        return tuple(name for name, _, _ in self.lines)
+        return tuple(name for name, _, _ in self.locks)
 
-    def stands(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
+    def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Return (name, position) for each lock."""
-        for name, _, lock in self.lines:
+        for name, _, lock in self.locks:
             yield name, rank_of(lock, self.priority, self.arrival) + 1
 
 
@@ -89,14 +89,14 @@ class Lock(msgspec.Struct, eq=False):
         holders: by token, in order of grant; more than one only if all are shared.
         queue: (priority, arrival, entry), sorted. If the lock is free, the first entry also waits for
             other locks.
-        places: entries for this lock only, by session; None until there was one.
+        entries: entries for this lock only, by session; None until there was one.
         multis: entries for several locks, by session and arrival; None if there are none.
     """
 
     name: str
     holders: dict[int, LockGrant]
     queue: list[tuple[int, int, LockEntry]]
-    places: dict[str, LockQueueEntry] | None = None
+    entries: dict[str, LockQueueEntry] | None = None
     multis: dict[str, dict[int, MultiLockWait]] | None = None
 
 
@@ -146,12 +146,12 @@ class LockTable:
         core = self._core
         token = core.tokens.next()
         lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note, core.wall_ms)
-        session.took((KIND, name, ""), token)
+        session.add_grant((KIND, name, ""), token)
         core.events.append(Event("granted", KIND, name, session.id, token))
         if lock.multis is not None and session.id in lock.multis:
             # These requests may be complete now, even if they are not the first in this queue.
             self.candidates.update(lock.multis[session.id])
-            core.unsettle(KIND, name)
+            core.mark_dirty(KIND, name)
         return LockGranted(name, session.id, token, shared)
 
     def upgrade(
@@ -163,8 +163,8 @@ class LockTable:
         # The client relies on the shared grant, so a cancel must not release the lock.
         self._core.granted_again(granted.token)
         if session.revoked and token in session.revoked:
-            revoked, thing = session.revoked[token]
-            self._core.revoke(Grant(session, thing, granted.token), revoked.reason)
+            revoked, owned_key = session.revoked[token]
+            self._core.revoke(Grant(session, owned_key, granted.token), revoked.reason)
         return granted
 
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
@@ -196,37 +196,37 @@ class LockTable:
         lock = self.by_name[name]
         self.end(lock, token, session, why)
         if lock.queue:
-            self._core.unsettle(KIND, name)
+            self._core.mark_dirty(KIND, name)
         elif not lock.holders:
             self.forget(name)
 
-    def enter(self, lock: Lock, place: LockEntry) -> None:
+    def enter(self, lock: Lock, entry: LockEntry) -> None:
         """Add an entry to the queue of a lock."""
-        if isinstance(place, LockQueueEntry):
-            if lock.places is None:
-                lock.places = {}
-            lock.places[place.session] = place
+        if isinstance(entry, LockQueueEntry):
+            if lock.entries is None:
+                lock.entries = {}
+            lock.entries[entry.session] = entry
         else:
             if lock.multis is None:
                 lock.multis = {}
-            put_in_order(lock.multis.setdefault(place.session, {}), place)
-        rank = rank_of(lock, place.priority, place.arrival)
-        lock.queue.insert(rank, (place.priority, place.arrival, place))
+            put_in_order(lock.multis.setdefault(entry.session, {}), entry)
+        rank = rank_of(lock, entry.priority, entry.arrival)
+        lock.queue.insert(rank, (entry.priority, entry.arrival, entry))
         self._count(lock, 1)
 
-    def remove(self, lock: Lock, place: LockEntry) -> None:
+    def remove(self, lock: Lock, entry: LockEntry) -> None:
         """Remove an entry from the queue of a lock. The caller grants what this makes possible."""
-        if isinstance(place, LockQueueEntry):
-            assert lock.places is not None
-            del lock.places[place.session]
+        if isinstance(entry, LockQueueEntry):
+            assert lock.entries is not None
+            del lock.entries[entry.session]
         else:
             assert lock.multis is not None
-            del lock.multis[place.session][place.arrival]
-            if not lock.multis[place.session]:
-                del lock.multis[place.session]
+            del lock.multis[entry.session][entry.arrival]
+            if not lock.multis[entry.session]:
+                del lock.multis[entry.session]
             if not lock.multis:
                 lock.multis = None
-        del lock.queue[rank_of(lock, place.priority, place.arrival)]
+        del lock.queue[rank_of(lock, entry.priority, entry.arrival)]
         self._count(lock, -1)
 
     def _count(self, lock: Lock, added: int) -> None:
@@ -242,7 +242,7 @@ class LockTable:
         """Return the refusal for a session that would be at this rank of the queue, from 0."""
         others = (grant for grant in lock.holders.values() if grant.session != session)
         holder = next(others, None)
-        own = int(lock.places is not None and session in lock.places)
+        own = int(lock.entries is not None and session in lock.entries)
         if lock.multis is not None:
             own += len(lock.multis.get(session, ()))
         return LockHeld(

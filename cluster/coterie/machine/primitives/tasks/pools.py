@@ -44,7 +44,7 @@ _PARTS: Final = 10**12
 _ALL: Final = (None,)
 """The key in `Pool.awaited` of workers that can do all tasks."""
 
-_LOOKED_AT_MAX: Final = 100
+_EXAMINED_MAX: Final = 100
 """Limit of runs that are checked for a worker beyond its share, and of workers that could take them."""
 
 
@@ -92,7 +92,7 @@ class TaskTiming:
     missed: int = 0
 
     @property
-    def is_wanting(self) -> bool:
+    def needs_slot(self) -> bool:
         """Whether the next slot is requested from the leader."""
         return not self.paused and self.slot is None and not self.is_over
 
@@ -129,7 +129,7 @@ class Run:
         return None if self.deadline_ms == DISARMED else self.deadline_ms
 
     @property
-    def thing(self) -> Owned:
+    def owned_key(self) -> Owned:
         """The run among the objects of its holder. The number is unique, unlike the id of the task."""
         return KIND, self.task.pool.name, f"{self.task.id}#{self.number}"
 
@@ -167,7 +167,7 @@ class Task:
             self.pool.name, self.id, timing.revision, timing.schedule, timing.after_ms
         )
 
-    def handed(self, run: Run) -> AssignedTask:
+    def assignment(self, run: Run) -> AssignedTask:
         """Return a run as its worker gets it."""
         return AssignedTask(
             self.id, self.data, self.is_text, run.token, run.slot_ms, run.attempts, run.failures
@@ -226,8 +226,8 @@ class Pool:
         workers: by session, in order of joining.
         named: number of workers by task that they name in `only`; `mentions` is the sum.
         selective: number of workers with an `only`.
-        line: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
-        places: queue entries by session.
+        queue: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
+        entries: queue entries by session.
         awaited: (arrival, entry) by task that the worker can do; None: all.
         fresh: numbers of runs that became free since waiting workers were served, sorted.
     """
@@ -245,8 +245,8 @@ class Pool:
     named: dict[str, int] = field(default_factory=dict)
     mentions: int = 0
     selective: int = 0
-    line: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
-    places: dict[str, WorkerQueueEntry] = field(default_factory=dict)
+    queue: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
+    entries: dict[str, WorkerQueueEntry] = field(default_factory=dict)
     awaited: dict[str | None, list[tuple[int, WorkerQueueEntry]]] = field(default_factory=dict)
     fresh: SortedList[int] = field(default_factory=SortedList)
 
@@ -274,7 +274,7 @@ class Pool:
             for id in worker.only:
                 self.named[id] = self.named.get(id, 0) + 1
 
-    def able(self, id: str) -> int:
+    def workers_for(self, id: str) -> int:
         """Return the number of workers that can do a task."""
         return len(self.workers) - self.selective + self.named.get(id, 0)
 
@@ -317,7 +317,7 @@ class Pool:
             if task is not None:
                 active = sum(run.state in _ACTIVE for run in task.runs)
                 counted += active
-                parts += active * _PARTS // self.able(id)
+                parts += active * _PARTS // self.workers_for(id)
         if worker.only is None:
             parts += (self._active - counted) * _PARTS // (len(self.workers) - self.selective)
         return self._capped(-(-parts // _PARTS))
@@ -342,7 +342,7 @@ class Pool:
         share = max(0, min(most, self.share_of(worker)) - held)
         found = [self.runs[number] for number in islice(candidates, share)]
         if self.selective:
-            for number in islice(candidates, _LOOKED_AT_MAX):
+            for number in islice(candidates, _EXAMINED_MAX):
                 if held + len(found) >= most:
                     break
                 run = self.runs[number]
@@ -352,7 +352,7 @@ class Pool:
 
     def _is_for_others(self, run: Run, worker: PoolWorker, held: int) -> bool:
         """Return whether another worker that can do a run holds less than `held`."""
-        return self.able(run.task.id) > 1 and any(
+        return self.workers_for(run.task.id) > 1 and any(
             len(other.held) < held and other.can_do(run) and other is not worker
             for other in self.workers.values()
         )
@@ -383,7 +383,7 @@ class Pool:
         found: list[tuple[PoolWorker, int]] = []
         common = None
         for worker in reversed(self.workers.values()):
-            if worker.token < token or len(found) == _LOOKED_AT_MAX:
+            if worker.token < token or len(found) == _EXAMINED_MAX:
                 break
             if worker.only is None:
                 # All workers that can do everything have the same share.
@@ -400,28 +400,28 @@ class Pool:
 
     # Waiting workers.
 
-    def enter(self, place: WorkerQueueEntry) -> None:
+    def enter(self, entry: WorkerQueueEntry) -> None:
         """Add a waiting worker to the queue."""
-        entry = (place.arrival, place)
-        place.only = self.workers[place.session].only
-        self.places[place.session] = place
-        insort(self.line, entry)
-        for id in _ALL if place.only is None else place.only:
-            insort(self.awaited.setdefault(id, []), entry)
+        item = (entry.arrival, entry)
+        entry.only = self.workers[entry.session].only
+        self.entries[entry.session] = entry
+        insort(self.queue, item)
+        for id in _ALL if entry.only is None else entry.only:
+            insort(self.awaited.setdefault(id, []), item)
 
-    def exit(self, place: WorkerQueueEntry) -> None:
+    def exit(self, entry: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
-        del self.line[self.rank(place)]
-        del self.places[place.session]
-        for id in _ALL if place.only is None else place.only:
+        del self.queue[self.rank(entry)]
+        del self.entries[entry.session]
+        for id in _ALL if entry.only is None else entry.only:
             waiting = self.awaited[id]
-            del waiting[bisect_left(waiting, (place.arrival,))]
+            del waiting[bisect_left(waiting, (entry.arrival,))]
             if not waiting:
                 del self.awaited[id]
 
-    def rank(self, place: WorkerQueueEntry) -> int:
+    def rank(self, entry: WorkerQueueEntry) -> int:
         """Return the number of waiters ahead."""
-        return bisect_left(self.line, (place.arrival,))
+        return bisect_left(self.queue, (entry.arrival,))
 
     def first_for(self, run: Run) -> WorkerQueueEntry | None:
         """Return the first waiting worker that can do a run, or None."""

@@ -10,7 +10,7 @@ from coterie.api.failures import LastError
 from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
-from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of, weight_of
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.tasks.pools import (
     KIND,
@@ -88,8 +88,8 @@ class _RunRecord(Record):
     failures: int
 
 
-class _PlaceRecord(Record):
-    pool: str
+class _EntryRecord(Record):
+    name: str
     session: str
     arrival: int
     since_ms: int
@@ -117,7 +117,7 @@ def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
         Table("task timings", _TimingRecord, rows.dump_timings, rows.load_timings),
         Table("task runs", _RunRecord, rows.dump_runs, rows.load_runs),
         Table("tasks to stop", _StopRecord, rows.dump_stops, rows.load_stops),
-        Table("task places", _PlaceRecord, rows.dump_places, rows.load_places),
+        Table("task places", _EntryRecord, rows.dump_entries, rows.load_entries),
     )
 
 
@@ -127,7 +127,7 @@ class _Rows:
         self._pools = tasks.pools
         self._core = core
 
-    def dump_pools(self) -> Weighed:
+    def dump_pools(self) -> WeightedRows:
         for pool in self._pools.values():
             yield 1, [pool.name, pool.cap, pool.give_back, pool.last_number]
 
@@ -138,7 +138,7 @@ class _Rows:
                 record.name, record.cap, record.give_back, record.last_number
             )
 
-    def dump_workers(self) -> Weighed:
+    def dump_workers(self) -> WeightedRows:
         for pool in self._pools.values():
             for worker in pool.workers.values():
                 only = None if worker.only is None else list(worker.only)
@@ -156,7 +156,7 @@ class _Rows:
             pool.set_only(worker, record.only)
             self._tasks.workers += 1
 
-    def dump_tasks(self) -> Weighed:
+    def dump_tasks(self) -> WeightedRows:
         for pool in self._pools.values():
             for id in pool.ids:
                 task = pool.tasks[id]
@@ -183,7 +183,7 @@ class _Rows:
             # At once: a million of them one by one take seconds.
             pool.ids.update(pool.tasks)
 
-    def dump_timings(self) -> Weighed:
+    def dump_timings(self) -> WeightedRows:
         for pool in self._pools.values():
             for id in pool.ids:
                 timing = pool.tasks[id].timing
@@ -244,7 +244,7 @@ class _Rows:
                 self._tasks.slots.arm(task, timing, record.slot_ms, record.due_ms)
             self._tasks.slots.restore(task)
 
-    def dump_runs(self) -> Weighed:
+    def dump_runs(self) -> WeightedRows:
         for pool in self._pools.values():
             for run in pool.runs.values():
                 yield 1, _row_of_run(run)
@@ -278,7 +278,7 @@ class _Rows:
             elif record.session is None:
                 must((record.token, record.since_ms) == (0, 0), "a free run has a grant")
             else:
-                restoring.own(record.session, run.thing, record.token)
+                restoring.own(record.session, run.owned_key, record.token)
                 run.session, run.token = record.session, record.token
                 run.since_ms = record.since_ms
                 held.append(run)
@@ -292,7 +292,7 @@ class _Rows:
             for task in pool.tasks.values():
                 _check(task)
 
-    def dump_stops(self) -> Weighed:
+    def dump_stops(self) -> WeightedRows:
         for stop in self._tasks.runs.stopping:
             yield 1, list(stop)
 
@@ -302,28 +302,28 @@ class _Rows:
             restoring.token(record.token)
             stop = PendingStop(record.pool, record.id, record.session, record.token, record.own)
             must(stopping.add(stop), "a session has to stop a task twice")
-            restoring.own(stop.session, stop.thing, stop.own)
+            restoring.own(stop.session, stop.owned_key, stop.own)
         for pool in self._pools.values():
             for run in pool.runs.values():
                 if run.state == FREE:
                     must(not stopping.has(pool.name, run.task.id), "a task is free too early")
 
-    def dump_places(self) -> Weighed:
+    def dump_entries(self) -> WeightedRows:
         for pool in self._pools.values():
-            for _, place in pool.line:
-                yield 1, [pool.name, place.session, place.arrival, place.since_ms]
+            for _, entry in pool.queue:
+                yield 1, [pool.name, entry.session, entry.arrival, entry.since_ms]
 
-    def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "places", "pool", "arrival"):
-            pool = self._pools[record.pool]
+    def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "waiting workers", "name", "arrival"):
+            pool = self._pools[record.name]
             worker = pool.workers[record.session]
-            must(record.session not in pool.places, "a session waits for a pool twice")
+            must(record.session not in pool.entries, "a session waits for a pool twice")
             must(not worker.held, "a worker waits although it holds tasks")
             must(not pool.has_work_for(worker.only), "a worker waits although a task is free")
             must(worker.limit is None or worker.limit > 0, "a waiting worker has a limit of 0")
-            place = WorkerQueueEntry(pool.name, record.session, record.arrival, record.since_ms)
-            pool.enter(place)
-            restoring.stand(place)
+            entry = WorkerQueueEntry(pool.name, record.session, record.arrival, record.since_ms)
+            pool.enter(entry)
+            restoring.add_wait(entry)
 
 
 def _check(task: Task) -> None:

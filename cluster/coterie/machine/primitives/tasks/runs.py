@@ -27,7 +27,7 @@ class Runs:
         self.stopping = PendingStops()
         self.failed = 0
 
-    def add(self, task: Task, slot_ms: int | None, *, by_hand: bool = False) -> None:
+    def add(self, task: Task, slot_ms: int | None, *, manual: bool = False) -> None:
         """Create a run at the end of the queue."""
         pool = task.pool
         pool.last_number += 1
@@ -35,26 +35,26 @@ class Runs:
         pool.runs[run.number] = run
         pool.counts[run.state] += 1
         task.runs.append(run)
-        self.offer(run, by_hand=by_hand)
+        self.offer(run, manual=manual)
 
-    def offer(self, run: Run, *, by_hand: bool = False) -> None:
+    def offer(self, run: Run, *, manual: bool = False) -> None:
         """Make a run free, unless its task is blocked.
 
         Args:
-            by_hand: the run was requested by a client, so a paused schedule does not block it.
+            manual: the run was requested by a client, so a paused schedule does not block it.
         """
         task, pool = run.task, run.task.pool
-        is_paused = task.timing is not None and task.timing.paused and not by_hand
+        is_paused = task.timing is not None and task.timing.paused and not manual
         if is_paused or self.stopping.has(pool.name, task.id):
             self._set(run, BLOCKED)
             return
         self._set(run, FREE)
-        if pool.line:
+        if pool.queue:
             if not pool.fresh:
-                self._core.unsettle(KIND, pool.name)
+                self._core.mark_dirty(KIND, pool.name)
             pool.fresh.add(run.number)
 
-    def hold_back(self, task: Task) -> None:
+    def block(self, task: Task) -> None:
         """Block the free runs of a task."""
         for run in task.runs:
             if run.state == FREE:
@@ -66,7 +66,7 @@ class Runs:
             if run.state == BLOCKED:
                 self.offer(run)
 
-    def retry(self, task: Task, *states: RunState, by_hand: bool = False) -> bool:
+    def retry(self, task: Task, *states: RunState, manual: bool = False) -> bool:
         """Make the runs of a task in these states free. Return False if there are none.
 
         The counters of failed runs start again.
@@ -77,7 +77,7 @@ class Runs:
                 run.attempts = run.failures = 0
             self._core.deadlines.disarm(run)
             run.token = 0
-            self.offer(run, by_hand=by_hand)
+            self.offer(run, manual=manual)
         return bool(found)
 
     def due(self, run: Run) -> None:
@@ -108,7 +108,7 @@ class Runs:
         run.attempts += 1
         run.task.is_renewed = False
         worker.held[run.number] = run
-        session.took(run.thing, run.token)
+        session.add_grant(run.owned_key, run.token)
         self._emit("granted", run, session.id, run.token)
 
     def free(self, run: Run, what: str) -> None:
@@ -118,12 +118,12 @@ class Runs:
 
     def lose(self, run: Run, session: Session, token: int, failure: Failure | None) -> None:
         """Make the run of an ended session free. With a `failure`, the attempt has failed."""
-        self._let_go(run, session, "lost")
+        self._clear_holder(run, session, "lost")
         self._emit("lost", run, session.id, token)
         if failure is None or not self._fail(run, failure, session, False):
             self.offer(run)
 
-    def hand_back(
+    def release(
         self, run: Run, session: Session, delay_ms: int, failure: Failure | None, final: bool
     ) -> None:
         """Return a released run to the end of the queue.
@@ -157,7 +157,7 @@ class Runs:
                     task.pool.name, task.id, session_id, token, self._core.tokens.next()
                 )
                 self.stopping.add(stop)
-                session.took(stop.thing, stop.own)
+                session.add_grant(stop.owned_key, stop.own)
 
     def _set(self, run: Run, state: RunState) -> None:
         pool = run.task.pool
@@ -198,12 +198,12 @@ class Runs:
         """Take a run from its holder."""
         assert run.session is not None
         session = self._core.holder(run.session)
-        session.lost(run.thing)
+        session.remove_grant(run.owned_key)
         token = run.token
-        self._let_go(run, session, what)
+        self._clear_holder(run, session, what)
         self._emit(what, run, session.id, token)
 
-    def _let_go(self, run: Run, session: Session, what: str) -> None:
+    def _clear_holder(self, run: Run, session: Session, what: str) -> None:
         core = self._core
         if run.task.timing is not None and core.level >= 2:
             name = session.name or session.id

@@ -36,13 +36,13 @@ class Slots:
         self._core = core
         self._runs = runs
         self.missed = 0
-        self._wanting = SortedDict()
+        self._requested = SortedDict()
         # (seen_ms, revision) of every schedule that is not paused.
         self._seen = SortedDict()
 
     def __len__(self) -> int:
         """Return the number of tasks that need their next slot."""
-        return len(self._wanting)
+        return len(self._requested)
 
     def schedule(self, task: Task, schedule: Schedule, paused: bool) -> None:
         """Set the schedule of a task. Its first slot is after now.
@@ -65,7 +65,7 @@ class Slots:
         if due is not None:
             self._run_slot(task, timing, due)
         if paused:
-            self._runs.hold_back(task)
+            self._runs.block(task)
         else:
             self._resume(task)
 
@@ -88,9 +88,9 @@ class Slots:
             slot, task.timing = task.timing.slot, None
             if slot is not None:
                 self._core.wall_deadlines.disarm(slot)
-        self._wanting, self._seen = (
+        self._requested, self._seen = (
             SortedDict({key: task for key, task in dict.items(table) if task.timing is not None})
-            for table in (self._wanting, self._seen)
+            for table in (self._requested, self._seen)
         )
 
     def pause(self, task: Task, paused: bool) -> None:
@@ -103,27 +103,27 @@ class Slots:
             if (due := self._stop(timing)) is not None:
                 self._run_slot(task, timing, due)
             timing.paused = True
-            self._runs.hold_back(task)
+            self._runs.block(task)
         else:
             timing.paused = False
             timing.after_ms = self._no_earlier(timing.after_ms)
-            self._want(task, timing)
+            self._request_slot(task, timing)
             self._resume(task)
         self._emit("paused" if paused else "resumed", task, ())
 
     def set(self, task: Task, command: SetSlot) -> bool:
         """Set the next slot. Return False if the command is outdated."""
         timing, slot_ms = task.timing, command.slot_ms
-        if timing is None or self._wanting.get(command.revision) is not task:
+        if timing is None or self._requested.get(command.revision) is not task:
             return False
         if slot_ms is not None and slot_ms <= timing.after_ms:
             return False
         if command.wall_ms > self._core.wall_ms + CLOCK_STEP_MS:
             # Computed with a clock that was set back since, or by a leader with another clock.
             self._stop(timing)
-            self._want(task, timing)
+            self._request_slot(task, timing)
             return False
-        del self._wanting[command.revision]
+        del self._requested[command.revision]
         del self._seen[timing.seen_ms, timing.revision]
         timing.seen_ms = self._core.wall_ms
         self._seen[timing.seen_ms, timing.revision] = task
@@ -147,7 +147,7 @@ class Slots:
         assert timing is not None
         timing.slot = None
         timing.after_ms = self._run_slot(task, timing, slot)
-        self._want(task, timing)
+        self._request_slot(task, timing)
 
     def is_ahead_of(self, wall_ms: int) -> bool:
         """Return whether slots were computed with a clock that was far ahead of this time."""
@@ -162,7 +162,7 @@ class Slots:
             timing = task.timing
             self._stop(timing)
             timing.after_ms = min(timing.after_ms, wall_ms)
-            self._want(task, timing)
+            self._request_slot(task, timing)
 
     def fire(self, task: Task, slot_ms: int) -> RunResult:
         """Start a run for a slot, subject to the overlap rule. It replaces failed runs."""
@@ -192,8 +192,8 @@ class Slots:
 
     def wanting(self, after: int, limit: int) -> list[SlotRequest]:
         """Return at most `limit` requests with a revision above `after`, in order."""
-        revisions = self._wanting.irange(minimum=after, inclusive=(False, True))
-        return [self._wanting[revision].wanted for revision in islice(revisions, limit)]
+        revisions = self._requested.irange(minimum=after, inclusive=(False, True))
+        return [self._requested[revision].wanted for revision in islice(revisions, limit)]
 
     def restore(self, task: Task) -> None:
         """Register a schedule, and its request for a slot if it needs one."""
@@ -201,8 +201,8 @@ class Slots:
         assert timing is not None
         if not timing.paused:
             self._seen[timing.seen_ms, timing.revision] = task
-        if timing.is_wanting:
-            self._wanting[timing.revision] = task
+        if timing.needs_slot:
+            self._requested[timing.revision] = task
 
     def _no_earlier(self, after_ms: int) -> int:
         """Return now, or the last slot if that is later and was not computed with a wrong clock."""
@@ -234,7 +234,7 @@ class Slots:
         self.missed += count
         self._emit("missed", task, (*more, ("slots", count)))
 
-    def _want(self, task: Task, timing: TaskTiming) -> None:
+    def _request_slot(self, task: Task, timing: TaskTiming) -> None:
         self._seen.pop((timing.seen_ms, timing.revision), None)
         timing.revision = self._core.tokens.next()
         timing.seen_ms = self._core.wall_ms
@@ -243,7 +243,7 @@ class Slots:
 
     def _stop(self, timing: TaskTiming) -> Slot | None:
         """Cancel the next slot. Return it if it was due and only waited for its jitter."""
-        self._wanting.pop(timing.revision, None)
+        self._requested.pop(timing.revision, None)
         self._seen.pop((timing.seen_ms, timing.revision), None)
         slot, timing.slot = timing.slot, None
         if slot is None:
@@ -253,7 +253,7 @@ class Slots:
 
     def _start(self, task: Task, timing: TaskTiming, slot_ms: int) -> None:
         timing.fired += 1
-        self._runs.add(task, slot_ms, by_hand=True)
+        self._runs.add(task, slot_ms, manual=True)
         self._emit("fired", task, (("slot_ms", slot_ms),))
 
     def _emit(self, what: str, task: Task, more: tuple[tuple[str, Any], ...]) -> None:

@@ -31,14 +31,14 @@ class PendingStop(NamedTuple):
     own: int
 
     @property
-    def thing(self) -> Owned:
+    def owned_key(self) -> Owned:
         """The record among the objects of the session."""
         return KIND, self.pool, f"{self.id}#{self.token} {_MARK}"
 
 
-def token_of(thing: Owned) -> int | None:
+def token_of(owned_key: Owned) -> int | None:
     """Return the token of the grant if an object of a session is a `PendingStop`, else None."""
-    token, _, mark = thing[2].rpartition("#")[2].partition(" ")
+    token, _, mark = owned_key[2].rpartition("#")[2].partition(" ")
     return int(token) if mark == _MARK else None
 
 

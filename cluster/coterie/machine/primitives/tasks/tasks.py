@@ -64,7 +64,7 @@ from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.names import with_prefix
-from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive, thing_in
+from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.tasks.pools import (
@@ -118,11 +118,11 @@ class Tasks(Primitive):
             TASK_SLOT: self.slots.due,
             TASK_RETRY: self.runs.due,
         }
-        thing = thing_in(KIND, "pool")
+        target = target_in(KIND, "pool")
         self.checks = {
-            PutTasks: Check(thing, self._would_refuse_to_put),
-            FinishTasks: Check(thing, self._would_refuse_each),
-            ReleaseTasks: Check(thing, self._would_refuse_each),
+            PutTasks: Check(target, self._would_refuse_to_put),
+            FinishTasks: Check(target, self._would_refuse_each),
+            ReleaseTasks: Check(target, self._would_refuse_each),
         }
         self.tables = tables(self, core)
 
@@ -132,7 +132,7 @@ class Tasks(Primitive):
         """Add and update tasks; with `replace`, remove the others. All or nothing."""
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
-        if (refusal := self._no_room(pool, command, named)) is not None:
+        if (refusal := self._check_limits(pool, command, named)) is not None:
             return refusal
         if pool is None:
             pool = self.pools[command.pool] = Pool(command.pool)
@@ -179,13 +179,13 @@ class Tasks(Primitive):
         pool = self.pools.get(name)
         if pool is None:
             return PoolNotFound(name)
-        for place in [place for _, place in pool.line]:
-            pool.exit(place)
-            core.grant(place, PoolNotFound(name))
+        for entry in [entry for _, entry in pool.queue]:
+            pool.exit(entry)
+            core.grant(entry, PoolNotFound(name))
         removed = self._keep_only(pool, {})
         for worker in pool.workers.values():
             session = core.holder(worker.session)
-            session.lost((KIND, name, ""))
+            session.remove_grant((KIND, name, ""))
         self.workers -= len(pool.workers)
         del self.pools[name]
         core.events.append(Event("removed", KIND, name, more=(("tasks", removed),)))
@@ -202,7 +202,7 @@ class Tasks(Primitive):
         core = self._core
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         if session.revoked:
             return core.refusal_to_renew(session)
         pool = self.pools.get(command.pool)
@@ -215,15 +215,15 @@ class Tasks(Primitive):
             session.renew(core.now_ms)
             return Worked(command.pool, session.id, 0, (), given_back)
         worker = pool.workers.get(session.id)
-        place = pool.places.get(session.id)
+        entry = pool.entries.get(session.id)
         holds = bool(stops or (worker is not None and worker.held))
-        only = command.only if place is None else place.only
+        only = command.only if entry is None else entry.only
         wants = command.wait_ms > 0 and command.limit != 0
         parks = wants and not holds and not pool.has_work_for(only)
         if parks and core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        more = (worker is None) + (parks and place is None)
-        if more and session.things + more > limits.OWNED_PER_SESSION_MAX:
+        more = (worker is None) + (parks and entry is None)
+        if more and session.size + more > limits.OWNED_PER_SESSION_MAX:
             return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
         if worker is None and len(pool.workers) >= limits.WORKERS_PER_POOL_MAX:
             return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
@@ -231,20 +231,20 @@ class Tasks(Primitive):
             return QueueFull("tasks named by workers of a pool", limits.TASKS_NAMED_PER_POOL_MAX)
         if worker is None:
             worker = self._join(pool, session)
-        if place is None:
+        if entry is None:
             pool.set_only(worker, only)
             worker.limit = command.limit
         session.renew(core.now_ms)
         if parks:
-            if place is None:
+            if entry is None:
                 arrival, since_ms = core.arrival(session.id, KIND, pool.name)
-                place = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
-                pool.enter(place)
-            return core.park(place, command.wait_ms)
+                entry = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
+                pool.enter(entry)
+            return core.park(entry, command.wait_ms)
         given_back = self._stop(stops, command.confirm)
         if pool.give_back:
             given_back += self._take_surplus(pool, worker, command.confirm)
-        room = limits.OWNED_PER_SESSION_MAX - session.things
+        room = limits.OWNED_PER_SESSION_MAX - session.size
         return self._give(pool, worker, session, room, given_back)
 
     def finish(self, command: FinishTasks, _: RequestId) -> TasksFinished | Refusal:
@@ -283,7 +283,7 @@ class Tasks(Primitive):
             run = _find(found, id, session.id, token)
             if isinstance(run, Run):
                 released.append(id)
-                self.runs.hand_back(run, session, command.delay_ms, command.error, command.final)
+                self.runs.release(run, session, command.delay_ms, command.error, command.final)
             else:
                 refused.append(RefusedTask(id, *run))
         return TasksReleased(command.pool, tuple(released), tuple(refused))
@@ -293,7 +293,7 @@ class Tasks(Primitive):
         core, name = self._core, command.pool
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         self._stop(self.runs.stopping.of(name, session.id), False)
         pool = self.pools.get(name)
         if pool is None:
@@ -301,14 +301,14 @@ class Tasks(Primitive):
         worker = pool.workers.get(session.id)
         if worker is None:
             return PoolLeft(name, 0)
-        place = pool.places.get(session.id)
-        if place is not None:
-            pool.exit(place)
-            core.grant(place, Worked(name, session.id, pool.share_of(worker), (), ()))
+        entry = pool.entries.get(session.id)
+        if entry is not None:
+            pool.exit(entry)
+            core.grant(entry, Worked(name, session.id, pool.share_of(worker), (), ()))
         freed = list(worker.held.values())
         for run in freed:
             self.runs.free(run, "released")
-        session.lost((KIND, name, ""))
+        session.remove_grant((KIND, name, ""))
         self._leave(pool, worker)
         return PoolLeft(name, len(freed))
 
@@ -331,7 +331,7 @@ class Tasks(Primitive):
             return task
         is_paused = task.timing is not None and task.timing.paused
         states = (FAILED, DELAYED, BLOCKED) if is_paused else (FAILED, DELAYED)
-        if self.runs.retry(task, *states, by_hand=True):
+        if self.runs.retry(task, *states, manual=True):
             return TaskRan(command.pool, task.id, "started")
         if task.timing is None:
             return TaskNotScheduled(command.pool, command.task)
@@ -355,14 +355,14 @@ class Tasks(Primitive):
 
     # The interface of primitives.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release an object of an ended session: its membership, a run, or a task that it had to stop."""
-        if (stopped := token_of(thing)) is not None:
-            self._has_stopped(thing[1], session.id, stopped)
+        if (stopped := token_of(owned_key)) is not None:
+            self._has_stopped(owned_key[1], session.id, stopped)
             return
-        pool = self.pools[thing[1]]
-        if thing[2]:
-            run = pool.runs[int(thing[2].rpartition("#")[2])]
+        pool = self.pools[owned_key[1]]
+        if owned_key[2]:
+            run = pool.runs[int(owned_key[2].rpartition("#")[2])]
             failure = None
             if session.has_expired:
                 failure = Failure(SESSION_EXPIRED, f"session {session.id} expired")
@@ -376,45 +376,45 @@ class Tasks(Primitive):
         workers = () if pool is None else pool.workers.values()
         held = {run.token: (worker, run) for worker in workers for run in worker.held.values()}
         for token, (worker, run) in sorted(held.items()):
-            yield Grant(self._core.holder(worker.session), run.thing, token, run.task.id)
+            yield Grant(self._core.holder(worker.session), run.owned_key, token, run.task.id)
 
-    def leave(self, place: WorkerQueueEntry) -> None:
+    def leave(self, entry: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
-        self.pools[place.name].exit(place)
+        self.pools[entry.name].exit(entry)
 
     def settle(self, name: str) -> None:
         """Assign free runs to waiting workers, in order of arrival."""
         core, pool = self._core, self.pools.get(name)
         while pool is not None and pool.fresh:
             run = pool.runs.get(pool.fresh[0])
-            place = None
+            entry = None
             if run is not None and run.number in pool.free:
-                place = pool.first_for(run)
-            if place is None:
+                entry = pool.first_for(run)
+            if entry is None:
                 del pool.fresh[0]
                 continue
-            session = core.living(place)
+            session = core.grantable_session(entry)
             if session is None:
                 continue  # The session has expired, and its queue entry is gone.
-            pool.exit(place)
+            pool.exit(entry)
             worker = pool.workers[session.id]
             # The session still owns its queue entry, which is replaced by a task.
-            room = limits.OWNED_PER_SESSION_MAX - session.things + 1
-            core.grant(place, self._give(pool, worker, session, room, ()))
+            room = limits.OWNED_PER_SESSION_MAX - session.size + 1
+            core.grant(entry, self._give(pool, worker, session, room, ()))
 
-    def position(self, place: WorkerQueueEntry) -> int:
+    def position(self, entry: WorkerQueueEntry) -> int:
         """Return the position in the queue, from 1."""
-        return self.pools[place.name].rank(place) + 1
+        return self.pools[entry.name].rank(entry) + 1
 
-    def too_late(self, place: WorkerQueueEntry) -> Worked:
+    def on_timeout(self, entry: WorkerQueueEntry) -> Worked:
         """Return the outcome of a wait that timed out: no tasks."""
-        pool = self.pools[place.name]
-        share = pool.share_of(pool.workers[place.session])
-        return Worked(place.name, place.session, share, (), ())
+        pool = self.pools[entry.name]
+        share = pool.share_of(pool.workers[entry.session])
+        return Worked(entry.name, entry.session, share, (), ())
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Yield all queue entries by pool, in order of arrival."""
-        return (place for pool in self.pools.values() for _, place in pool.line)
+        return (entry for pool in self.pools.values() for _, entry in pool.queue)
 
     def refusal(self, name: str, session: str) -> Outcome | None:
         """Return why the session cannot get any task now, or None."""
@@ -428,7 +428,7 @@ class Tasks(Primitive):
             return None
         return Worked(name, session, pool.share, (), ())
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the holders of tasks, then the waiters ahead."""
         pool = self.pools.get(name)
         if pool is None:
@@ -437,8 +437,8 @@ class Tasks(Primitive):
             if worker.session != session:
                 for run in worker.held.values():
                     yield Blocker(worker.session, run.token, run.since_ms, None)
-        for position, (_, other) in enumerate(pool.line, 1):
-            if other is place:
+        for position, (_, other) in enumerate(pool.queue, 1):
+            if other is entry:
                 return
             yield Blocker(other.session, None, other.since_ms, position)
 
@@ -476,13 +476,13 @@ class Tasks(Primitive):
     def _each(self, command: FinishTasks | ReleaseTasks) -> Pool | Refusal | None:
         """Return the pool, or None if it was deleted and the session must still stop tasks of it."""
         if command.session is not None and self._core.sessions.get(command.session) is None:
-            return self._core.gone(command.session)
+            return self._core.session_refusal(command.session)
         pool = self.pools.get(command.pool)
         if pool is None and not self.runs.stopping.of(command.pool, command.session or ""):
             return PoolNotFound(command.pool)
         return pool
 
-    def _no_room(
+    def _check_limits(
         self, pool: Pool | None, command: PutTasks, named: Mapping[str, NewTask]
     ) -> QueueFull | None:
         """Return the limit that these tasks would exceed, or None."""
@@ -505,7 +505,7 @@ class Tasks(Primitive):
 
     def _would_refuse_to_put(self, command: PutTasks) -> Refusal | None:
         named = {new.id: new for new in command.tasks}
-        return self._no_room(self.pools.get(command.pool), command, named)
+        return self._check_limits(self.pools.get(command.pool), command, named)
 
     def _would_refuse_each(self, command: FinishTasks | ReleaseTasks) -> Refusal | None:
         """Return why an atomic batch refuses the command. Outside of one, tasks are refused one by one."""
@@ -573,7 +573,7 @@ class Tasks(Primitive):
         token = core.tokens.next()
         worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
         self.workers += 1
-        session.took((KIND, pool.name, ""), token)
+        session.add_grant((KIND, pool.name, ""), token)
         core.events.append(Event("joined", KIND, pool.name, session.id, token))
         return worker
 
@@ -592,7 +592,11 @@ class Tasks(Primitive):
         for run in pool.next_for(worker, room):
             self.runs.grant(run, worker, session)
         tasks = tuple(
-            [run.task.handed(run) for run in worker.held.values() if run.token not in wanted_back]
+            [
+                run.task.assignment(run)
+                for run in worker.held.values()
+                if run.token not in wanted_back
+            ]
         )
         return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
 
@@ -621,7 +625,7 @@ class Tasks(Primitive):
             return False
         session = self._core.sessions.owner(stop.session)
         if session is not None:
-            session.lost(stop.thing)
+            session.remove_grant(stop.owned_key)
         pool = self.pools.get(pool_name)
         task = None if pool is None else pool.tasks.get(stop.id)
         if task is not None:

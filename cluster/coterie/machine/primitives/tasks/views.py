@@ -35,7 +35,7 @@ def view_of_pool(pool: Pool, now_ms: int) -> PoolView:
             held=len(worker.held),
             share=pool.share_of(worker),
             joined_for_ms=max(0, now_ms - worker.since_ms),
-            waiting=worker.session in pool.places,
+            waiting=worker.session in pool.entries,
         )
         for worker in pool.workers.values()
     ]
@@ -82,7 +82,7 @@ def view_of_task(task: Task, now_ms: int) -> TaskView:
         failures=runs[0].failures if runs else 0,
         max_failures=task.max_failures,
         last_error=task.last_error,
-        worker_count=task.pool.able(task.id),
+        worker_count=task.pool.workers_for(task.id),
         last_run=task.last_run,
     )
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from msgspec.structs import asdict
 
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
-from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of, weight_of
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
@@ -33,8 +33,8 @@ class _ResourceRecord(Record):
 
 
 class _TicketRecord(Record):
+    resource: str
     name: str
-    ticket: str
     order: int
     issuer: str
     token: int
@@ -42,7 +42,7 @@ class _TicketRecord(Record):
     data: bytes | None
     is_text: bool | None
     is_orphan: bool
-    formers: tuple[Offer, ...]
+    previous_issues: tuple[Offer, ...]
 
 
 class _ClaimRecord(Record):
@@ -53,7 +53,7 @@ class _ClaimRecord(Record):
     since_ms: int
 
 
-class _PlaceRecord(Record):
+class _EntryRecord(Record):
     name: str
     session: str
     ticket: str | None
@@ -62,7 +62,7 @@ class _PlaceRecord(Record):
     since_ms: int
 
 
-_row_of_place = row_of(_PlaceRecord)
+_row_of_entry = row_of(_EntryRecord)
 
 
 def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:
@@ -72,7 +72,7 @@ def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:
         Table("resources", _ResourceRecord, rows.dump_resources, rows.load_resources),
         Table("tickets", _TicketRecord, rows.dump_tickets, rows.load_tickets),
         Table("ticket claims", _ClaimRecord, rows.dump_claims, rows.load_claims),
-        Table("ticket places", _PlaceRecord, rows.dump_places, rows.load_places),
+        Table("ticket places", _EntryRecord, rows.dump_entries, rows.load_entries),
     )
 
 
@@ -81,7 +81,7 @@ class _Rows:
     resources: Resources
     deadlines: Deadlines
 
-    def dump_resources(self) -> Weighed:
+    def dump_resources(self) -> WeightedRows:
         """Yield the resources that cannot be derived from their tickets and waiters."""
         for name, resource in self.resources:
             if resource.is_lock or resource.is_swept:
@@ -100,11 +100,11 @@ class _Rows:
                 resource.deadline_ms = record.deadline_ms
                 self.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
 
-    def dump_tickets(self) -> Weighed:
+    def dump_tickets(self) -> WeightedRows:
         for name, resource in self.resources:
             for ticket in resource.tickets.values():
                 yield (
-                    weight_of(size(ticket.data) + sizes(ticket.formers)),
+                    weight_of(size(ticket.data) + sizes(ticket.previous_issues)),
                     [
                         name,
                         ticket.name,
@@ -115,32 +115,32 @@ class _Rows:
                         ticket.data,
                         ticket.is_text,
                         ticket.is_orphan,
-                        ticket.formers,
+                        ticket.previous_issues,
                     ],
                 )
 
     def load_tickets(self, records: Iterable[_TicketRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "tickets", "name", "order"):
-            name, resource = record.name, self.resources.ensure(record.name)
+        for record in in_order(records, "tickets", "resource", "order"):
+            name, resource = record.resource, self.resources.ensure(record.resource)
             must(0 < record.order <= record.token, "a ticket has an invalid order")
-            must(record.ticket not in resource.tickets, "a resource has two tickets of one name")
+            must(record.name not in resource.tickets, "a resource has two tickets of one name")
             must(not record.is_text or is_utf8(record.data), "the text of a ticket is not UTF-8")
             must(
-                all(former.session != record.issuer for former in record.formers),
+                all(former.session != record.issuer for former in record.previous_issues),
                 "a ticket was taken over from its issuer",
             )
             must(
-                not resource.is_lock or name == record.ticket,
+                not resource.is_lock or name == record.name,
                 "the ticket of a lock has another name",
             )
             if record.is_orphan:
                 restoring.token(record.token)
             else:
-                restoring.own(record.issuer, (KIND, name, ISSUED + record.ticket), record.token)
+                restoring.own(record.issuer, (KIND, name, ISSUED + record.name), record.token)
             self.resources.add(
                 resource,
                 Ticket(
-                    record.ticket,
+                    record.name,
                     record.order,
                     record.issuer,
                     record.token,
@@ -148,11 +148,11 @@ class _Rows:
                     record.data,
                     record.is_text,
                     record.is_orphan,
-                    record.formers,
+                    record.previous_issues,
                 ),
             )
 
-    def dump_claims(self) -> Weighed:
+    def dump_claims(self) -> WeightedRows:
         for name, resource in self.resources:
             for ticket in resource.claimed.values():
                 claim = ticket.claim
@@ -178,21 +178,21 @@ class _Rows:
                 if ticket.claim is None and resource.can_be_free(ticket)
             ]
 
-    def dump_places(self) -> Weighed:
+    def dump_entries(self) -> WeightedRows:
         for _, resource in self.resources:
-            for place in resource.queue:
-                yield 1, _row_of_place(place)
+            for entry in resource.queue:
+                yield 1, _row_of_entry(entry)
 
-    def load_places(self, records: Iterable[_PlaceRecord], restoring: Restoring) -> None:
+    def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in in_order(records, "waiting claims", "name", "arrival"):
-            resource, place = self.resources.ensure(record.name), ClaimQueueEntry(**asdict(record))
+            resource, entry = self.resources.ensure(record.name), ClaimQueueEntry(**asdict(record))
             must(
-                place.another or (place.session, place.ticket) not in resource.shared,
+                entry.another or (entry.session, entry.ticket) not in resource.shared,
                 "a session waits for a ticket twice",
             )
-            must(resource.free_for(place.ticket) is None, "a claim waits for a free ticket")
-            self.resources.enter(resource, place)
-            restoring.stand(place)
+            must(resource.free_for(entry.ticket) is None, "a claim waits for a free ticket")
+            self.resources.enter(resource, entry)
+            restoring.add_wait(entry)
         for _, resource in self.resources:
-            is_there = resource.tickets or resource.queue or resource.is_swept
-            must(bool(is_there), "a resource has neither tickets nor waiters")
+            is_in_use = resource.tickets or resource.queue or resource.is_swept
+            must(bool(is_in_use), "a resource has neither tickets nor waiters")

@@ -49,7 +49,7 @@ class Ticket:
         claim: None while the ticket is free.
         is_orphan: it has no issuer any more, and cannot be claimed. It is deleted by the next sweep, or
             when its revoked claim ends.
-        formers: previous issues by other sessions, the newest last. When its issuer ends, it
+        previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
     """
 
@@ -61,7 +61,7 @@ class Ticket:
     data: bytes | None
     is_text: bool | None
     is_orphan: bool = False
-    formers: tuple[Offer, ...] = ()
+    previous_issues: tuple[Offer, ...] = ()
     claim: Claim | None = None
 
 
@@ -81,7 +81,7 @@ class ClaimQueueEntry(QueueEntry):
     another: bool
 
 
-Line: TypeAlias = list[ClaimQueueEntry]
+Queue: TypeAlias = list[ClaimQueueEntry]
 """Queue entries in order of arrival."""
 
 
@@ -102,7 +102,7 @@ class Resource:
         freed: tickets that became free in this step while claims wait, in order of first issue.
             Empty between steps.
         queue: all waiting claims.
-        lines: the same by requested ticket.
+        by_ticket: the same by requested ticket.
         shared: entries that repeated claims share, by session and requested ticket.
     """
 
@@ -116,8 +116,8 @@ class Resource:
     claimed: OrderedDict[int, Ticket] = field(default_factory=OrderedDict)
     by_session: dict[str, list[Ticket]] = field(default_factory=dict)
     freed: list[Ticket] = field(default_factory=list)
-    queue: Line = field(default_factory=list)
-    lines: dict[str | None, Line] = field(default_factory=dict)
+    queue: Queue = field(default_factory=list)
+    by_ticket: dict[str | None, Queue] = field(default_factory=dict)
     shared: dict[tuple[str, str | None], ClaimQueueEntry] = field(default_factory=dict)
 
     @property
@@ -157,15 +157,15 @@ class Resource:
         """Return how many claims are served before a claim for this ticket."""
         if ticket is None:
             return rank(self.queue, arrival)
-        return sum(rank(self.lines.get(wanted, []), arrival) for wanted in (None, ticket))
+        return sum(rank(self.by_ticket.get(wanted, []), arrival) for wanted in (None, ticket))
 
     def first_for(self, ticket: str) -> ClaimQueueEntry | None:
         """Return the first claim that this ticket can serve."""
-        anybody, named = self.lines.get(None), self.lines.get(ticket)
+        anybody, named = self.by_ticket.get(None), self.by_ticket.get(ticket)
         if anybody and named:
             return min(anybody[0], named[0], key=_arrival)
-        line = anybody or named
-        return line[0] if line else None
+        queue = anybody or named
+        return queue[0] if queue else None
 
 
 class Resources:
@@ -213,7 +213,7 @@ class Resources:
         if ticket.is_orphan:
             resource.orphans[ticket.name] = ticket
         self.tickets += 1
-        self.data_bytes += size(ticket.data) + sizes(ticket.formers)
+        self.data_bytes += size(ticket.data) + sizes(ticket.previous_issues)
 
     def drop(self, resource: Resource, ticket: Ticket) -> None:
         """Remove a ticket without a claim."""
@@ -221,14 +221,20 @@ class Resources:
         del resource.tickets[ticket.name]
         resource.orphans.pop(ticket.name, None)
         self.tickets -= 1
-        self.data_bytes -= size(ticket.data) + sizes(ticket.formers)
+        self.data_bytes -= size(ticket.data) + sizes(ticket.previous_issues)
 
     def change(
-        self, ticket: Ticket, data: bytes | None, is_text: bool | None, formers: tuple[Offer, ...]
+        self,
+        ticket: Ticket,
+        data: bytes | None,
+        is_text: bool | None,
+        previous_issues: tuple[Offer, ...],
     ) -> None:
         """Change the data of a ticket, and its previous issues."""
-        self.data_bytes += size(data) + sizes(formers) - size(ticket.data) - sizes(ticket.formers)
-        ticket.data, ticket.is_text, ticket.formers = data, is_text, formers
+        self.data_bytes += (
+            size(data) + sizes(previous_issues) - size(ticket.data) - sizes(ticket.previous_issues)
+        )
+        ticket.data, ticket.is_text, ticket.previous_issues = data, is_text, previous_issues
 
     def hold(self, resource: Resource, ticket: Ticket, claim: Claim) -> None:
         """Add a claim that is newer than all others of the resource."""
@@ -249,23 +255,23 @@ class Resources:
         del resource.claimed[claim.token]
         self.claims -= 1
 
-    def enter(self, resource: Resource, place: ClaimQueueEntry) -> None:
+    def enter(self, resource: Resource, entry: ClaimQueueEntry) -> None:
         """Add an entry to the queue."""
-        insort(resource.queue, place, key=_arrival)
-        insort(resource.lines.setdefault(place.ticket, []), place, key=_arrival)
-        if not place.another:
-            resource.shared[place.session, place.ticket] = place
+        insort(resource.queue, entry, key=_arrival)
+        insort(resource.by_ticket.setdefault(entry.ticket, []), entry, key=_arrival)
+        if not entry.another:
+            resource.shared[entry.session, entry.ticket] = entry
         self.waiters += 1
 
-    def exit(self, resource: Resource, place: ClaimQueueEntry) -> None:
+    def exit(self, resource: Resource, entry: ClaimQueueEntry) -> None:
         """Remove an entry from the queue."""
-        line = resource.lines[place.ticket]
-        del resource.queue[rank(resource.queue, place.arrival)]
-        del line[rank(line, place.arrival)]
-        if not line:
-            del resource.lines[place.ticket]
-        if not place.another:
-            del resource.shared[place.session, place.ticket]
+        queue = resource.by_ticket[entry.ticket]
+        del resource.queue[rank(resource.queue, entry.arrival)]
+        del queue[rank(queue, entry.arrival)]
+        if not queue:
+            del resource.by_ticket[entry.ticket]
+        if not entry.another:
+            del resource.shared[entry.session, entry.ticket]
         self.waiters -= 1
 
 
@@ -290,16 +296,16 @@ def sizes(offers: tuple[Offer, ...]) -> int:
     return sum(size(offer.data) for offer in offers)
 
 
-def rank(line: Line, arrival: int) -> int:
-    """Return how many entries of a line arrived earlier."""
-    return bisect_left(line, arrival, key=_arrival)
+def rank(queue: Queue, arrival: int) -> int:
+    """Return how many entries of a queue arrived earlier."""
+    return bisect_left(queue, arrival, key=_arrival)
 
 
-def remove(line: list[Ticket], ticket: Ticket) -> None:
+def remove(queue: list[Ticket], ticket: Ticket) -> None:
     """Remove a ticket from a list sorted by first issue, if it is there."""
-    rank = bisect_left(line, ticket.order, key=by_order)
-    if rank < len(line) and line[rank] is ticket:
-        del line[rank]
+    rank = bisect_left(queue, ticket.order, key=by_order)
+    if rank < len(queue) and queue[rank] is ticket:
+        del queue[rank]
 
 
 by_order = attrgetter("order")

@@ -9,7 +9,7 @@ from coterie.api.schema.base import Outcome
 from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRevoked
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Grant, Primitive, thing_in
+from coterie.machine.kernel.primitive import Grant, Primitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
@@ -51,7 +51,7 @@ class TicketStore(Primitive):
         ticket = Ticket(name, token, session.id, token, self._core.now_ms, data, is_text)
         self.resources.add(resource, ticket)
         self._freed(resource, ticket)
-        session.took(owned(resource, ISSUED, ticket), token)
+        session.add_grant(owned(resource, ISSUED, ticket), token)
         self._emit("issued", resource, ticket, session.id, token)
         return ticket
 
@@ -64,7 +64,7 @@ class TicketStore(Primitive):
                 self._freed(resource, ticket)
         else:
             issuer = self._session(ticket.issuer)
-            issuer.lost(owned(resource, ISSUED, ticket))
+            issuer.remove_grant(owned(resource, ISSUED, ticket))
             self._emit("lost", resource, ticket, issuer.id, ticket.token, by=session.id)
         self._assign(resource, ticket, session, "issued")
 
@@ -72,14 +72,14 @@ class TicketStore(Primitive):
         """Make a session the issuer of a ticket, under a new token."""
         core = self._core
         ticket.issuer, ticket.token, ticket.since_ms = session.id, core.tokens.next(), core.now_ms
-        session.took(owned(resource, ISSUED, ticket), ticket.token)
+        session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
         self._emit(what, resource, ticket, session.id, ticket.token)
 
     def _revoke(self, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
         """Revoke a ticket and its claim."""
         if not ticket.is_orphan:
             issuer = self._session(ticket.issuer)
-            issuer.lost(owned(resource, ISSUED, ticket))
+            issuer.remove_grant(owned(resource, ISSUED, ticket))
             self._emit("revoked", resource, ticket, issuer.id, ticket.token, by=by.id)
         claimant = self._drop(resource, ticket, by=by.id)
         return TicketRevoked(resource.name, ticket.name, claimant)
@@ -100,7 +100,7 @@ class TicketStore(Primitive):
                 return claim.session
             claimant = core.sessions.owner(claim.session)
             if claimant is not None:
-                claimant.lost(owned(resource, CLAIMED, ticket))
+                claimant.remove_grant(owned(resource, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)
             self._emit("revoked", resource, ticket, claim.session, claim.token, by=by)
         self.resources.drop(resource, ticket)
@@ -119,7 +119,7 @@ class TicketStore(Primitive):
         insort(resource.free, ticket, key=by_order)
         if resource.queue:
             insort(resource.freed, ticket, key=by_order)
-            self._core.unsettle(KIND, resource.name)
+            self._core.mark_dirty(KIND, resource.name)
 
     def _grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
         """Return the claim of a ticket that has one."""
@@ -143,7 +143,7 @@ class TicketStore(Primitive):
         self._core.events.append(Event(what, KIND, resource.name, session, token, more))
 
 
-thing = thing_in(KIND, "name")
+target = target_in(KIND, "name")
 
 
 def owned(resource: Resource, what: str, ticket: Ticket) -> Owned:

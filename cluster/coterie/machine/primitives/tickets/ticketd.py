@@ -29,7 +29,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Check
 from coterie.machine.kernel.sessions import Session, next_sweep
 from coterie.machine.primitives.tickets.resources import Resource, Ticket, by_order
-from coterie.machine.primitives.tickets.store import TicketStore, thing
+from coterie.machine.primitives.tickets.store import TicketStore, target
 
 
 class TicketdStore(TicketStore):
@@ -43,8 +43,8 @@ class TicketdStore(TicketStore):
         }
         self.timers = {RESOURCE_SWEPT: self._swept}
         self.checks = {
-            LockResource: Check(thing, self._refuse_lock),
-            UnlockResource: Check(thing, self._refuse_unlock),
+            LockResource: Check(target, self._refuse_lock),
+            UnlockResource: Check(target, self._refuse_unlock),
         }
 
     def lock(self, command: LockResource, _: RequestId) -> Outcome:
@@ -68,14 +68,14 @@ class TicketdStore(TicketStore):
             return refusal
         resource = self.resources[command.name]
         session = self._session(command.session)
-        self._outlast(resource, session)
+        self._keep_until_sweep(resource, session)
         return self._revoke(resource, resource.tickets[command.name], by=session)
 
     def _refuse_lock(self, command: LockResource) -> Refusal | None:
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         resource = self.resources.get(name)
         if resource is not None and not resource.is_lock:
             return WrongKind(name, False)
@@ -85,7 +85,7 @@ class TicketdStore(TicketStore):
                 return None
             held_ms = core.now_ms - ticket.since_ms
             return NoTicketFree(name, name, 1, 1, ticket.issuer, held_ms, ticket.token, 0, 1)
-        if (refusal := core.no_room(session)) is not None:
+        if (refusal := core.check_session_limit(session)) is not None:
             return refusal
         return None if resource else core.full("resources", limits.RESOURCES_MAX, name)
 
@@ -93,7 +93,7 @@ class TicketdStore(TicketStore):
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         resource = self.resources.get(name)
         if resource is None:
             return ResourceNotFound(name)
@@ -114,7 +114,7 @@ class TicketdStore(TicketStore):
         self._sweep_at(resource, issuer.remains_until_ms)
         return True
 
-    def _outlast(self, resource: Resource, session: Session) -> None:
+    def _keep_until_sweep(self, resource: Resource, session: Session) -> None:
         """Keep a resource whose last ticket such a session revokes."""
         if session.sweep_ms and len(resource.tickets) == 1:
             self._sweep_at(resource, next_sweep(self._core.now_ms, session.sweep_ms))
@@ -135,6 +135,6 @@ class TicketdStore(TicketStore):
             self.resources.forget_if_empty(resource)
 
 
-def takes_back(issuer: Session) -> bool:
+def can_get_ticket_back(issuer: Session) -> bool:
     """Return whether a ticket that is taken over from a session can return to it."""
     return not issuer.sweep_ms

@@ -56,8 +56,8 @@ from coterie.machine.primitives.tickets.resources import (
     size,
     sizes,
 )
-from coterie.machine.primitives.tickets.store import owned, thing
-from coterie.machine.primitives.tickets.ticketd import TicketdStore, takes_back
+from coterie.machine.primitives.tickets.store import owned, target
+from coterie.machine.primitives.tickets.ticketd import TicketdStore, can_get_ticket_back
 
 SHOWN_BYTES_MAX = 1024 * 1024
 """Total data of tickets in the view of a resource."""
@@ -81,10 +81,10 @@ class Tickets(TicketdStore):
         self.refreshers = {TicketIssued: self._refresh, TicketClaimed: self._refresh}
         self.checks = {
             **self.checks,
-            IssueTicket: Check(thing, self._refuse_issue),
-            RevokeTicket: Check(thing, self._refuse_revoke),
-            ClaimTicket: Check(thing, self._refuse_claim),
-            ReleaseTicket: Check(thing, self._refuse_release),
+            IssueTicket: Check(target, self._refuse_issue),
+            RevokeTicket: Check(target, self._refuse_revoke),
+            ClaimTicket: Check(target, self._refuse_claim),
+            ReleaseTicket: Check(target, self._refuse_release),
         }
         self.tables = tables(self.resources, core.deadlines)
 
@@ -110,7 +110,7 @@ class Tickets(TicketdStore):
             changed = (ticket.data, ticket.is_text) != (data, is_text)
             if ticket.issuer != session.id and not ticket.is_orphan:
                 taken_from = ticket.issuer
-            self.resources.change(ticket, data, is_text, self._formers(ticket, session.id))
+            self.resources.change(ticket, data, is_text, self._previous_issues(ticket, session.id))
             if taken_from is not None or ticket.is_orphan:
                 self._take_over(resource, ticket, session)
             elif changed:
@@ -132,7 +132,7 @@ class Tickets(TicketdStore):
         resource = self.resources[command.name]
         ticket = resource.tickets[command.ticket]
         session = self._session(command.session)
-        self._outlast(resource, session)
+        self._keep_until_sweep(resource, session)
         return self._revoke(resource, ticket, by=session)
 
     def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
@@ -152,23 +152,23 @@ class Tickets(TicketdStore):
         arrival, since_ms = core.arrival(session.id, KIND, name)
         if found is not None:
             assert resource is not None
-            core.left.forget(arrival)
+            core.kept_positions.forget(arrival)
             return self._grant(resource, session, found)
-        place = _shared_entry(resource, command)
+        entry = _shared_entry(resource, command)
         if command.wait_ms <= 0:
-            return self._none_free(resource, session.id, name, wanted, place)
+            return self._none_free(resource, session.id, name, wanted, entry)
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
-        if place is None:
+        if entry is None:
             if resource is None:
                 if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
                     return refusal
                 resource = self.resources.ensure(name)
             if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
                 return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
-            place = ClaimQueueEntry(name, session.id, arrival, since_ms, wanted, command.another)
-            self.resources.enter(resource, place)
-        return core.park(place, command.wait_ms)
+            entry = ClaimQueueEntry(name, session.id, arrival, since_ms, wanted, command.another)
+            self.resources.enter(resource, entry)
+        return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseTicket, _: RequestId) -> Outcome:
         """Release a ticket, if the session holds it under this token."""
@@ -179,7 +179,7 @@ class Tickets(TicketdStore):
         ticket = resource.tickets[command.ticket]
         claim = ticket.claim
         assert claim is not None
-        session.lost(owned(resource, CLAIMED, ticket))
+        session.remove_grant(owned(resource, CLAIMED, ticket))
         self.resources.unclaim(resource, ticket)
         self._freed(resource, ticket)
         self._emit("released", resource, ticket, session.id, claim.token)
@@ -187,9 +187,9 @@ class Tickets(TicketdStore):
 
     # The interface of all primitives.
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release a ticket whose issuer or claimant has ended."""
-        name, part = thing[1], thing[2]
+        name, part = owned_key[1], owned_key[2]
         resource = self.resources.get(name)
         if part.startswith(ISSUED):
             assert resource is not None
@@ -214,10 +214,10 @@ class Tickets(TicketdStore):
         if resource.is_lock and (lock := resource.tickets.get(name)) and not lock.is_orphan:
             yield Grant(self._session(lock.issuer), owned(resource, ISSUED, lock), lock.token, name)
 
-    def leave(self, place: ClaimQueueEntry) -> None:
+    def leave(self, entry: ClaimQueueEntry) -> None:
         """Remove a claim from the queue. It did not block others."""
-        resource = self.resources[place.name]
-        self.resources.exit(resource, place)
+        resource = self.resources[entry.name]
+        self.resources.exit(resource, entry)
         self.resources.forget_if_empty(resource)
 
     def settle(self, name: str) -> None:
@@ -228,35 +228,35 @@ class Tickets(TicketdStore):
         freed = resource.freed
         while freed:
             ticket = freed[0]
-            place = resource.first_for(ticket.name)
-            if place is None:
+            entry = resource.first_for(ticket.name)
+            if entry is None:
                 del freed[0]
                 continue
-            session = core.living(place)
+            session = core.grantable_session(entry)
             if session is None:
                 continue  # The end of the session removed its claims, and perhaps this ticket.
             del freed[0]
-            self.resources.exit(resource, place)
-            core.grant(place, self._grant(resource, session, ticket))
+            self.resources.exit(resource, entry)
+            core.grant(entry, self._grant(resource, session, ticket))
 
-    def position(self, place: ClaimQueueEntry) -> int:
+    def position(self, entry: ClaimQueueEntry) -> int:
         """Return the position among the claims for the same ticket, from 1."""
-        return self.resources[place.name].ahead(place.ticket, place.arrival) + 1
+        return self.resources[entry.name].ahead(entry.ticket, entry.arrival) + 1
 
-    def too_late(self, place: ClaimQueueEntry) -> Outcome:
+    def on_timeout(self, entry: ClaimQueueEntry) -> Outcome:
         """Return the refusal of a claim that timed out."""
-        resource = self.resources[place.name]
-        return self._none_free(resource, place.session, place.name, place.ticket, place)
+        resource = self.resources[entry.name]
+        return self._none_free(resource, entry.session, entry.name, entry.ticket, entry)
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Return all waiting claims by resource, in order of arrival."""
-        return (place for _, resource in self.resources for place in resource.queue)
+        return (entry for _, resource in self.resources for entry in resource.queue)
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal of a claim for any ticket; None if the session would get one."""
         return self._refuse_claim(ClaimTicket(session, name))
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the holders of matching tickets, then the claims ahead in the queue.
 
         The session itself can be among the holders. Each of them can end the wait, and so can a
@@ -265,7 +265,7 @@ class Tickets(TicketdStore):
         resource = self.resources.get(name)
         if resource is None:
             return
-        wanted = place.ticket if isinstance(place, ClaimQueueEntry) else None
+        wanted = entry.ticket if isinstance(entry, ClaimQueueEntry) else None
         if wanted is None:
             held = list(resource.claimed.values())
         else:
@@ -278,7 +278,7 @@ class Tickets(TicketdStore):
         position = 0
         arrival, _ = self._core.arrival(session, KIND, name)
         for other in resource.queue:
-            if other is place or (place is None and other.arrival > arrival):
+            if other is entry or (entry is None and other.arrival > arrival):
                 return
             if wanted is None or other.ticket is None or other.ticket == wanted:
                 position += 1
@@ -328,13 +328,13 @@ class Tickets(TicketdStore):
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         resource = self.resources.get(name)
         if resource is not None and resource.is_lock:
             return WrongKind(name, True)
         ticket = None if resource is None else resource.tickets.get(command.ticket)
         is_issuer = ticket is not None and ticket.issuer == session.id and not ticket.is_orphan
-        if not is_issuer and (refusal := core.no_room(session)) is not None:
+        if not is_issuer and (refusal := core.check_session_limit(session)) is not None:
             return refusal
         spare = core.headroom - 1
         if resource is None:
@@ -344,7 +344,9 @@ class Tickets(TicketdStore):
             return QueueFull("tickets of a resource", limits.TICKETS_PER_RESOURCE_MAX)
         grown = size(command.data)
         if ticket is not None:
-            grown += sizes(self._formers(ticket, session.id)) - sizes(ticket.formers)
+            grown += sizes(self._previous_issues(ticket, session.id)) - sizes(
+                ticket.previous_issues
+            )
             grown -= size(ticket.data)
         most = limits.TICKET_DATA_BYTES_TOTAL_MAX - spare * limits.TICKET_DATA_BYTES_MAX
         if grown > 0 and self.resources.data_bytes + grown > most:
@@ -354,7 +356,7 @@ class Tickets(TicketdStore):
     def _refuse_revoke(self, command: RevokeTicket) -> Refusal | None:
         session = self._core.sessions.get(command.session)
         if session is None:
-            return self._core.gone(command.session)
+            return self._core.session_refusal(command.session)
         ticket = self._ticket_of(command.name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
@@ -369,14 +371,14 @@ class Tickets(TicketdStore):
         if found is not None:
             return None
         resource = self.resources.get(command.name)
-        place = _shared_entry(resource, command)
-        return self._none_free(resource, command.session, command.name, command.ticket, place)
+        entry = _shared_entry(resource, command)
+        return self._none_free(resource, command.session, command.name, command.ticket, entry)
 
     def _refuse_release(self, command: ReleaseTicket) -> Refusal | None:
         name, token = command.name, command.token
         session = self._core.sessions.get(command.session)
         if session is None:
-            return self._core.gone(command.session)
+            return self._core.session_refusal(command.session)
         ticket = self._ticket_of(name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
@@ -395,10 +397,10 @@ class Tickets(TicketdStore):
         core, name, wanted = self._core, command.name, command.ticket
         session = core.sessions.get(command.session)
         if session is None:
-            return core.gone(command.session)
+            return core.session_refusal(command.session)
         resource = self.resources.get(name)
         if resource is None:
-            return core.no_room(session)
+            return core.check_session_limit(session)
         if resource.is_lock:
             return WrongKind(name, True)
         if command.another and (wanted is None or core.level >= 2):
@@ -409,7 +411,7 @@ class Tickets(TicketdStore):
             return _claimed(name, held, held.claim)
         if (
             _shared_entry(resource, command) is None
-            and (refusal := core.no_room(session)) is not None
+            and (refusal := core.check_session_limit(session)) is not None
         ):
             return refusal
         return resource.free_for(wanted)
@@ -420,23 +422,25 @@ class Tickets(TicketdStore):
         token = None if session is None else session.owned.get((KIND, outcome.name, part))
         return outcome if token == outcome.token else None
 
-    def _formers(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:
+    def _previous_issues(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:
         """Return the previous issuers to which a ticket can return after this session."""
-        sessions, offers = self._core.sessions, ticket.formers
+        sessions, offers = self._core.sessions, ticket.previous_issues
         issuer = sessions.get(ticket.issuer)
-        if issuer is not None and not ticket.is_orphan and takes_back(issuer):
+        if issuer is not None and not ticket.is_orphan and can_get_ticket_back(issuer):
             offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
-        there = [each for each in offers if each.session != session and sessions.get(each.session)]
-        return tuple(there[-limits.TICKET_FORMER_OFFERS_MAX :])
+        live = [each for each in offers if each.session != session and sessions.get(each.session)]
+        return tuple(live[-limits.TICKET_PREVIOUS_ISSUES_MAX :])
 
     def _return(self, resource: Resource, ticket: Ticket) -> bool:
         """Return a ticket to its last previous issuer that still exists, if there is one."""
         core = self._core
-        for index, former in reversed(list(enumerate(ticket.formers))):
+        for index, former in reversed(list(enumerate(ticket.previous_issues))):
             session = core.sessions.get(former.session)
-            if session is None or core.no_room(session) is not None:
+            if session is None or core.check_session_limit(session) is not None:
                 continue
-            self.resources.change(ticket, former.data, former.is_text, ticket.formers[:index])
+            self.resources.change(
+                ticket, former.data, former.is_text, ticket.previous_issues[:index]
+            )
             self._assign(resource, ticket, session, "returned")
             return True
         return False
@@ -446,7 +450,7 @@ class Tickets(TicketdStore):
         remove(resource.free, ticket)
         claim = Claim(session.id, core.tokens.next(), core.now_ms)
         self.resources.hold(resource, ticket, claim)
-        session.took(owned(resource, CLAIMED, ticket), claim.token)
+        session.add_grant(owned(resource, CLAIMED, ticket), claim.token)
         self._emit("granted", resource, ticket, session.id, claim.token)
         return _claimed(resource.name, ticket, claim)
 
@@ -456,7 +460,7 @@ class Tickets(TicketdStore):
         session: str,
         name: str,
         wanted: str | None,
-        place: ClaimQueueEntry | None,
+        entry: ClaimQueueEntry | None,
     ) -> NoTicketFree:
         """Return the refusal of a claim, with its current or possible position."""
         if resource is None:
@@ -475,8 +479,8 @@ class Tickets(TicketdStore):
             holder=None if claim is None else claim.session,
             held_for_ms=0 if claim is None else self._core.now_ms - claim.since_ms,
             holder_token=None if claim is None else claim.token,
-            queue_length=len(resource.queue) - (place is not None),
-            position=resource.ahead(wanted, place.arrival if place else arrival) + 1,
+            queue_length=len(resource.queue) - (entry is not None),
+            position=resource.ahead(wanted, entry.arrival if entry else arrival) + 1,
         )
 
 

@@ -52,7 +52,7 @@ def test_a_waiter_keeps_its_position_after_a_lost_connection(ask: Ask) -> None:
     drive.ask(Abandon(drive.seqs["n1", 1] - 1))
     assert position_of(drive.one(ask(third))) == 2
     drive = Drive(Machine.load(drive.machine.dump()))
-    assert position_of(drive.one(ask(first), node="n2", now_ms=limits.PLACE_KEPT_MS - 1)) == 1
+    assert position_of(drive.one(ask(first), node="n2", now_ms=limits.POSITION_KEPT_MS - 1)) == 1
 
 
 def test_successive_requests_keep_their_position(ask: Ask) -> None:
@@ -69,10 +69,10 @@ def test_a_waiter_that_returns_late_goes_to_the_end(ask: Ask) -> None:
     drive, (first, second, third) = busy()
     drive.one(ask(first))
     drive.ask(Abandon(drive.seqs["n1", 1]))
-    assert len(list(drive.machine.core.left)) == 1
+    assert len(list(drive.machine.core.kept_positions)) == 1
     for session in (second, third):
-        drive.one(ask(session), now_ms=limits.PLACE_KEPT_MS)
-    assert list(drive.machine.core.left) == []
+        drive.one(ask(session), now_ms=limits.POSITION_KEPT_MS)
+    assert list(drive.machine.core.kept_positions) == []
     assert position_of(drive.one(ask(first))) == 3
 
 
