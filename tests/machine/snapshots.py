@@ -6,6 +6,7 @@ from typing import Any
 
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
+from tests.machine.live_state import differences
 
 
 def encoded_state(machine: Machine) -> list[bytes]:
@@ -18,6 +19,7 @@ def reloaded(machine: Machine) -> Machine:
     before = encoded_state(machine)
     loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
     assert encoded_state(loaded) == before
+    assert [*differences(machine, loaded)] == []
     return loaded
 
 

@@ -19,6 +19,7 @@ from coterie.machine.kernel.entry import LogEntry, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
+from tests.machine.live_state import differences
 from tests.machine.snapshots import encoded_state
 from tests.walks import scaled, walk_rng
 
@@ -260,6 +261,7 @@ def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int,
         entry = walk.batch(machine)
         if copy is None or walk.rng.random() < 0.05:
             copy = Machine.load(machine.dump())
+            assert [*differences(machine, copy)] == []
             assert encoded_state(copy) == encoded_state(machine)
         answers = machine.apply(index, entry)
         assert copy.apply(index, entry) == answers
@@ -335,6 +337,7 @@ def test_invariants_at_the_limits(
         entry = walk.batch(machine)
         if walk.rng.random() < 0.1:
             copy = Machine.load(machine.dump())
+            assert [*differences(machine, copy)] == []
         answers = machine.apply(index, entry)
         assert copy.apply(index, entry) == answers
         assert list(copy.history.after(index - 1)) == list(machine.history.after(index - 1))

@@ -33,11 +33,11 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import (
     Grant,
     Handler,
+    Layout,
     Primitive,
     Record,
     Table,
     WeightedRows,
-    row_of,
 )
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Revocation, Session
@@ -91,7 +91,8 @@ class _WaitRecord(Record):
     holders: tuple[Holder, ...]
 
 
-_row_of_wait = row_of(_WaitRecord)
+_REVOCATION = Layout(_RevocationRecord, Revocation, derived=("owned_key",))
+_WAIT = Layout(_WaitRecord, RevokeWait, derived=("name", "session", "parked"))
 
 
 class Revocations(Primitive):
@@ -208,7 +209,7 @@ class Revocations(Primitive):
         """Return how much longer the grants can last."""
         return self._status(entry.holders)
 
-    def entries(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[RevokeWait]:
         """Iterate over the waits in order of arrival."""
         waits = {arrival: wait for some in self._waits.values() for arrival, wait in some.items()}
         return (waits[arrival] for arrival in sorted(waits))
@@ -236,8 +237,8 @@ class Revocations(Primitive):
 
     def _dump(self) -> WeightedRows:
         for session in self._core.sessions:
-            for grant, owned_key in (session.revoked or {}).values():
-                yield 8, [session.id, list(grant), owned_key[2]]
+            for one in (session.revoked or {}).values():
+                yield 8, _REVOCATION.dump(one, session=session.id, owned=one.owned_key[2])
 
     def _load(self, records: Iterable[_RevocationRecord], restoring: Restoring) -> None:
         for record in records:
@@ -249,17 +250,15 @@ class Revocations(Primitive):
                 session.revoked = {}
             must(grant.token not in session.revoked, "a grant is revoked twice")
             owned_key = grant.kind, grant.name, record.owned
-            session.revoked[grant.token] = Revocation(grant, owned_key)
+            session.revoked[grant.token] = _REVOCATION.load(record, owned_key=owned_key)
 
     def _dump_waits(self) -> WeightedRows:
-        for wait in self.entries():
-            *row, holders = _row_of_wait(wait)
-            yield len(holders), [*row, [list(holder) for holder in holders]]
+        return ((len(wait.holders), _WAIT.dump(wait)) for wait in self.entries())
 
     def _load_waits(self, records: Iterable[_WaitRecord], restoring: Restoring) -> None:
         for record in records:
             must(any(self._remaining(record.holders)), "a request waits for a grant that has ended")
-            wait = RevokeWait(REVOCATION, None, record.arrival, record.since_ms, record.holders)
+            wait = _WAIT.load(record, name=REVOCATION, session=None)
             self._add(wait)
             restoring.add_wait(wait)
 

@@ -34,7 +34,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
-from coterie.machine.kernel.primitive import Record, WeightedRows, row_of, weight_of
+from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Session, token_of
 from coterie.machine.kernel.waits import KeptPosition, Parked
@@ -137,7 +137,16 @@ class _ReceiversRecord(Record):
 
 R = TypeVar("R", bound=Record)
 
-_row_of_wait = row_of(_WaitRecord, arrival="entry.arrival")
+
+_SESSION = Layout(
+    _SessionRecord,
+    Session,
+    derived=("is_ending", "has_expired", "remains_until_ms", "owned", "entries", "revoked"),
+)
+_WAIT = Layout(_WaitRecord, Parked, derived=("entry", "requests"))
+_KEPT = Layout(_KeptPositionRecord, KeptPosition)
+_ORIGIN = Layout(_OriginRecord, OriginOutcomes, derived=("by_seq", "undelivered"))
+_KEY = Layout(_KeyRecord, Key, derived=("size",))
 
 
 def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[list[Any]]:
@@ -196,19 +205,8 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighte
 def _sessions(core: Core) -> WeightedRows:
     for session in core.sessions:
         weight = weight_of(0 if session.meta is None else len(session.meta))
-        yield (
-            weight,
-            [
-                session.token,
-                session.id,
-                session.ttl_ms,
-                0 if session.is_ending else session.deadline_ms,
-                session.name,
-                session.meta,
-                session.sweep_ms,
-                session.holds_revision,
-            ],
-        )
+        deadline_ms = 0 if session.is_ending else session.deadline_ms
+        yield weight, _SESSION.dump(session, deadline_ms=deadline_ms)
 
 
 def _ending(core: Core) -> WeightedRows:
@@ -224,12 +222,13 @@ def _parked(core: Core) -> Iterator[Parked]:
 
 def _waits(core: Core) -> WeightedRows:
     for parked in _parked(core):
-        yield 1, _row_of_wait(parked)
+        yield 1, _WAIT.dump(parked, arrival=parked.entry.arrival)
 
 
 def _kept_positions(core: Core) -> WeightedRows:
     for kept in core.kept_positions:
-        yield 1, [*kept.owner, kept.arrival, kept.since_ms, kept.until_ms]
+        owner, kind, name = kept.owner
+        yield 1, _KEPT.dump(kept, owner=owner, kind=kind, name=name)
 
 
 def _waiting_requests(core: Core) -> WeightedRows:
@@ -240,7 +239,7 @@ def _waiting_requests(core: Core) -> WeightedRows:
 
 def _origins(core: Core) -> WeightedRows:
     for node, answers in core.requests.origins.items():
-        yield 1, [node, answers.boot, answers.ack]
+        yield 1, _ORIGIN.dump(answers, node=node)
 
 
 def _answers(core: Core, level: int) -> WeightedRows:
@@ -257,17 +256,8 @@ def _answers(core: Core, level: int) -> WeightedRows:
 
 
 def _keys(core: Core, level: int) -> WeightedRows:
-    for key, settled in core.requests.keys.items():
-        yield (
-            weight_of(settled.size),
-            [
-                key,
-                settled.fingerprint,
-                settled.settled_ms,
-                settled.position,
-                _plain(settled.outcome, level),
-            ],
-        )
+    for key in core.requests.keys.values():
+        yield weight_of(key.size), _KEY.dump(key, outcome=_plain(key.outcome, level))
 
 
 def _receivers(core: Core) -> WeightedRows:
@@ -370,16 +360,7 @@ def _load_sessions(core: Core, reader: _Reader) -> None:
         must(record.sweep_ms >= 0, "the sweep of a session is negative")
         must(record.deadline_ms >= 0, "a session has no deadline")
         last = record.token
-        session = Session(
-            record.id,
-            record.token,
-            record.ttl_ms,
-            record.deadline_ms,
-            record.name,
-            record.meta,
-            record.sweep_ms,
-        )
-        session.holds_revision = record.holds_revision
+        session = _SESSION.load(record)
         core.sessions.add(session)
         core.expiries.arm(SESSION_ENDS, session.token, session)
 
@@ -398,7 +379,7 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         must(record.order not in waits, "two waits have the same order")
         must(record.deadline_ms >= 0, "a wait has no deadline")
         entry = restoring.entries[record.arrival]
-        parked = Parked(record.order, record.deadline_ms, entry, record.key, record.fingerprint)
+        parked = _WAIT.load(record, entry=entry)
         entry.parked[record.order] = parked
         waits[record.order] = parked
         core.requests.hold_key(parked)
@@ -420,9 +401,7 @@ def _load_kept_positions(core: Core, reader: _Reader, restoring: Restoring) -> N
         )
         known.add(record.arrival)
         owner = record.owner, record.kind, record.name
-        core.kept_positions.add(
-            KeptPosition(owner, record.arrival, record.since_ms, record.until_ms)
-        )
+        core.kept_positions.add(_KEPT.load(record, owner=owner))
 
 
 def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> None:
@@ -436,7 +415,7 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
     origins = core.requests.origins
     for origin in reader.records("origins", _OriginRecord):
         must(origin.node not in origins, "an origin is repeated")
-        origins[origin.node] = OriginOutcomes(origin.boot, origin.ack)
+        origins[origin.node] = _ORIGIN.load(origin)
     answered = 0
     for record in reader.records("answers", _AnswerRecord):
         answers = origins[record.node]
@@ -464,16 +443,7 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
         # A refused request can wait again under its key.
         is_new = key.outcome.changed_nothing or core.requests.find_key(key.text) is None
         must(is_new and key.text not in core.requests.keys, "an Idempotency-Key is repeated")
-        core.requests.add_key(
-            Key(
-                key.text,
-                key.fingerprint,
-                key.settled_ms,
-                key.position,
-                key.outcome,
-                size_of(key.outcome),
-            )
-        )
+        core.requests.add_key(_KEY.load(key, size=size_of(key.outcome)))
 
 
 def _load_receivers(core: Core, reader: _Reader, restoring: Restoring) -> None:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
 from operator import itemgetter
 from typing import Final
@@ -39,6 +40,7 @@ _encode = msgspec.msgpack.Encoder().encode
 FINAL: Final = "~"
 
 
+@dataclass(slots=True, eq=False)
 class OriginOutcomes:
     """Outcomes and waits of the requests of one origin, by number.
 
@@ -48,13 +50,10 @@ class OriginOutcomes:
         undelivered: waits that have ended, with the index of the entry, in order of the index.
     """
 
-    __slots__ = ("ack", "boot", "by_seq", "undelivered")
-
-    def __init__(self, boot: int, ack: int = 0) -> None:
-        self.boot = boot
-        self.ack = ack
-        self.by_seq: dict[int, Outcome | Parked] = {}
-        self.undelivered: OrderedDict[int, int] = OrderedDict()
+    boot: int
+    ack: int = 0
+    by_seq: dict[int, Outcome | Parked] = field(default_factory=dict)
+    undelivered: OrderedDict[int, int] = field(default_factory=OrderedDict)
 
     @property
     def has_waits(self) -> bool:

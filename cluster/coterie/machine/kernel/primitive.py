@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from typing import Any, ClassVar, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -14,6 +15,8 @@ from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
+
+L = TypeVar("L")
 
 Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
 """Executes a command. If it waits, return the result of `Core.park`."""
@@ -35,14 +38,61 @@ class Record(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     newer: ClassVar[Mapping[str, int]] = {}
 
 
-def row_of(record: type[Record], **paths: str) -> Callable[[object], list[Any]]:
-    """Return a function that makes a record from the attributes of an object.
+class Layout(Generic[L]):
+    """Converts between live objects and their records, by copying the fields of the same name.
+
+    To store a new field of a live class, add it to the record. Nothing else has to change.
 
     Args:
-        paths: attributes whose names differ from those of the fields, by field.
+        derived: the fields of the live class that are not in the record, because the loader sets them
+            from other fields or records.
+
+    Raises:
+        TypeError: a field of the live class is neither stored nor derived.
     """
-    values = attrgetter(*(paths.get(name, name) for name in record.__struct_fields__))
-    return lambda live: list(values(live))
+
+    def __init__(self, record: type[Record], live: type[L], derived: Iterable[str] = ()) -> None:
+        stored, own = record.__struct_fields__, _fields_of(live)
+        if wrong := own.difference(stored).symmetric_difference(derived):
+            raise TypeError(
+                f"fields of {live.__name__} must be either in {record.__name__} or derived: "
+                f"{', '.join(sorted(wrong))}"
+            )
+        self._live = live
+        self._columns = {name: column for column, name in enumerate(stored)}
+        self._others = [name for name in stored if name not in own]
+        # The class is a placeholder that cannot be encoded, so `dump` must be given these fields.
+        self._values = attrgetter(*(name if name in own else "__class__" for name in stored))
+
+    def dump(self, live: L, /, **fields: object) -> list[Any]:
+        """Return the record of an object.
+
+        Args:
+            fields: those that only the record has, or that it has in another form.
+        """
+        row = [*self._values(live)]
+        for name, value in fields.items():
+            row[self._columns[name]] = value
+        return row
+
+    def load(self, record: Record, /, **fields: object) -> L:
+        """Return the object of a record.
+
+        Args:
+            fields: derived ones without a default, and those that the object has in another form.
+        """
+        values = msgspec.structs.asdict(record)
+        for name in self._others:
+            del values[name]
+        values.update(fields)
+        return self._live(**values)
+
+
+def _fields_of(live: Any) -> set[str]:
+    """Return the fields of a dataclass, a Struct or a named tuple."""
+    if dataclasses.is_dataclass(live):
+        return {field.name for field in dataclasses.fields(live)}
+    return set(live.__match_args__)
 
 
 def weight_of(size: int) -> int:

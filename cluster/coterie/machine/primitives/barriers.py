@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import ClassVar
 
-from msgspec.structs import asdict
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -38,11 +37,11 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import (
     Blocker,
     Grant,
+    Layout,
     Primitive,
     Record,
     Table,
     WeightedRows,
-    row_of,
 )
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Owned, Session
@@ -120,7 +119,9 @@ class _EntryRecord(Record):
     is_leaving: bool
 
 
-_row_of_entry = row_of(_EntryRecord)
+_BARRIER = Layout(_BarrierRecord, Barrier, derived=("members", "entering", "leaving"))
+_MEMBER = Layout(_MemberRecord, RoundMember)
+_ENTRY = Layout(_EntryRecord, BarrierQueueEntry, derived=("parked",))
 
 
 class Barriers(Primitive):
@@ -261,7 +262,7 @@ class Barriers(Primitive):
             return BarrierLeft(entry.name, barrier.inside)
         return self._incomplete(entry.name, barrier, entry.session)
 
-    def entries(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[BarrierQueueEntry]:
         """Return all queue entries, by barrier and session."""
         for barrier in self._by_name.values():
             for queue in (barrier.entering, barrier.leaving):
@@ -350,32 +351,31 @@ class Barriers(Primitive):
 
     def _dump_barriers(self) -> WeightedRows:
         for name, barrier in self._by_name.items():
-            yield 1, [name, barrier.size]
+            yield 1, _BARRIER.dump(barrier, name=name)
 
     def _load_barriers(self, records: Iterable[_BarrierRecord], restoring: Restoring) -> None:
         for record in records:
             must(record.name not in self._by_name, "two barriers have one name")
             must(0 < record.size <= SIZE_MAX, "a barrier has an invalid size")
-            self._by_name[record.name] = Barrier(record.size)
+            self._by_name[record.name] = _BARRIER.load(record)
 
     def _dump_members(self) -> WeightedRows:
         for name, barrier in self._by_name.items():
             for session, member in barrier.members.items():
-                yield 1, [name, session, member.token, member.since_ms, member.has_left]
+                yield 1, _MEMBER.dump(member, name=name, session=session)
 
     def _load_members(self, records: Iterable[_MemberRecord], restoring: Restoring) -> None:
         for record in records:
             restoring.own(record.session, _owned(record.name), record.token)
-            member = RoundMember(record.token, record.since_ms, record.has_left)
-            self._by_name[record.name].members[record.session] = member
+            self._by_name[record.name].members[record.session] = _MEMBER.load(record)
 
     def _dump_entries(self) -> WeightedRows:
         for entry in self.entries():
-            yield 1, _row_of_entry(entry)
+            yield 1, _ENTRY.dump(entry)
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
-            entry = BarrierQueueEntry(**asdict(record))
+            entry = _ENTRY.load(record)
             barrier = self._by_name[record.name]
             queue = barrier.leaving if record.is_leaving else barrier.entering
             must(record.session not in queue, "a session waits twice at a barrier")

@@ -45,6 +45,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import (
     Check,
+    Layout,
     Primitive,
     Record,
     Table,
@@ -92,7 +93,8 @@ class Room:
     timer: WindowTimer | None = None
     steps: deque[WindowStep] = field(default_factory=deque)
 
-    def __post_init__(self) -> None:
+    def open(self) -> None:
+        """Make the first step of a new room."""
         self.steps.append(WindowStep(self.window_size, self.since_ms))
 
     @property
@@ -148,8 +150,8 @@ class CheckedRoom(Room):
 
     active_ms_min: ClassVar[int] = 0
 
-    def __post_init__(self) -> None:
-        super().__post_init__()
+    def open(self) -> None:
+        super().open()
         self.since_ms -= self.pace_ms
 
     @property
@@ -167,13 +169,6 @@ class CheckedRoom(Room):
 
     def change(self, settings: tuple[int, int, int]) -> None:
         self.window_size, self.window_interval_ms, self.active_windows = settings
-
-
-def _new_room(
-    name: str, token: int, settings: tuple[int, int, int], now_ms: int, check_every_ms: int
-) -> Room:
-    kind = CheckedRoom if check_every_ms else Room
-    return kind(name, token, *settings, now_ms, check_every_ms)
 
 
 @dataclass(slots=True, eq=False)
@@ -202,6 +197,10 @@ class _RoomRecord(Record):
     order: int
     deadline_ms: int
     check_every_ms: int
+
+
+_ROOM = Layout(_RoomRecord, Room, derived=("timer",))
+_CHECKED_ROOM = Layout(_RoomRecord, CheckedRoom, derived=("timer",))
 
 
 class Rooms(Primitive):
@@ -237,9 +236,9 @@ class Rooms(Primitive):
         settings = (command.window_size, command.window_interval_ms, command.active_windows)
         room = self._by_name.get(name)
         if room is None:
-            room = _new_room(
-                name, core.tokens.next(), settings, core.now_ms, command.check_every_ms
-            )
+            kind = CheckedRoom if command.check_every_ms else Room
+            room = kind(name, core.tokens.next(), *settings, core.now_ms, command.check_every_ms)
+            room.open()
             self._by_name[room.name] = room
             self._emit("created", room)
             return RoomSet(name, *settings, room.token, created=True)
@@ -384,23 +383,12 @@ class Rooms(Primitive):
     # Snapshots.
 
     def _dump(self) -> WeightedRows:
-        for name, room in self._by_name.items():
-            timer = room.timer
-            yield (
-                1,
-                [
-                    name,
-                    room.token,
-                    *room.settings,
-                    room.joined,
-                    list(map(list, room.steps)),
-                    room.expired_to,
-                    room.since_ms,
-                    0 if timer is None else timer.order,
-                    DISARMED if timer is None else timer.deadline_ms,
-                    room.check_every_ms,
-                ],
+        for room in self._by_name.values():
+            timer, steps = room.timer, list(map(list, room.steps))
+            order, deadline_ms = (
+                (0, DISARMED) if timer is None else (timer.order, timer.deadline_ms)
             )
+            yield 1, _ROOM.dump(room, steps=steps, order=order, deadline_ms=deadline_ms)
 
     def _load(self, records: Iterable[_RoomRecord], restoring: Restoring) -> None:
         orders: dict[int, None] = {}
@@ -419,11 +407,8 @@ class Rooms(Primitive):
                 and record.since_ms >= (-limits.LENGTH_MS_MAX if record.check_every_ms else 0),
                 "the window of a room is not valid",
             )
-            room = _new_room(record.name, record.token, settings, 0, record.check_every_ms)
-            room.since_ms = record.since_ms
-            room.joined, room.expired_to = record.joined, record.expired_to
-            room.steps = deque(record.steps)
-            self._by_name[room.name] = room
+            layout = _CHECKED_ROOM if record.check_every_ms else _ROOM
+            room = self._by_name[record.name] = layout.load(record, steps=deque(record.steps))
             if room.joined <= room.window_end:
                 must(
                     (record.order, record.deadline_ms) == (0, DISARMED),

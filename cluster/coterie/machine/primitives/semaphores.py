@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -51,11 +51,11 @@ from coterie.machine.kernel.primitive import (
     Blocker,
     Check,
     Grant,
+    Layout,
     Primitive,
     Record,
     Table,
     WeightedRows,
-    row_of,
     target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, in_order, must
@@ -142,7 +142,9 @@ class _EntryRecord(Record):
     note: str | None = None
 
 
-_row_of_entry = row_of(_EntryRecord)
+_SEMAPHORE = Layout(_SemaphoreRecord, Semaphore, derived=("held", "holders", "queue"))
+_GRANT = Layout(_GrantRecord, UnitsGrant)
+_ENTRY = Layout(_EntryRecord, SemaphoreQueueEntry, derived=("parked",))
 
 
 class Semaphores(Primitive):
@@ -318,7 +320,7 @@ class Semaphores(Primitive):
         rank = semaphore.rank(entry.priority, entry.arrival)
         return self._full(semaphore, entry.name, entry.units, rank, len(semaphore.queue) - 1)
 
-    def entries(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[SemaphoreQueueEntry]:
         """Iterate over the entries of each queue."""
         return (entry for semaphore in self._by_name.values() for _, _, entry in semaphore.queue)
 
@@ -524,35 +526,31 @@ class Semaphores(Primitive):
 
     def _dump_semaphores(self) -> WeightedRows:
         for name, semaphore in self._by_name.items():
-            yield 1, [name, semaphore.limit]
+            yield 1, _SEMAPHORE.dump(semaphore, name=name)
 
     def _load_semaphores(self, records: Iterable[_SemaphoreRecord], restoring: Restoring) -> None:
         for record in in_order(records, "semaphores", "name"):
             must(record.limit >= 0, "a limit is below zero")
-            self._by_name[record.name] = Semaphore(record.limit)
+            self._by_name[record.name] = _SEMAPHORE.load(record)
 
     def _dump_grants(self) -> WeightedRows:
         for name, semaphore in self._by_name.items():
             for token, grant in semaphore.holders.items():
-                yield 1, [name, grant.session, token, grant.units, grant.since_ms, grant.note]
+                yield 1, _GRANT.dump(grant, name=name, token=token)
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
         for record in in_order(records, "grants", "name", "token"):
             must(record.units > 0, "a grant has no units")
             restoring.own(record.session, _owned(record.name, record.token), record.token)
-            self._hold(
-                self._by_name[record.name],
-                record.token,
-                UnitsGrant(record.session, record.units, record.since_ms, record.note),
-            )
+            self._hold(self._by_name[record.name], record.token, _GRANT.load(record))
 
     def _dump_entries(self) -> WeightedRows:
-        return ((1, _row_of_entry(entry)) for entry in self.entries())
+        return ((1, _ENTRY.dump(entry)) for entry in self.entries())
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
             must(record.units > 0, "a queue entry is for no units")
-            entry = SemaphoreQueueEntry(**asdict(record))
+            entry = _ENTRY.load(record)
             semaphore = self._by_name[record.name]
             self._enter(semaphore, entry, semaphore.rank(entry.priority, entry.arrival))
             restoring.add_wait(entry)

@@ -10,7 +10,7 @@ from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_UNUSED
-from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of
+from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.fifos.holds import HoldStatistics
 from coterie.machine.primitives.fifos.turns import Fifo, FifoTicket
@@ -54,7 +54,8 @@ class TicketRecord(Record):
     arrival: int
 
 
-_row_of_fifo = row_of(FifoRecord, holds="holds.count", scaled="holds.scaled", recent="holds.recent")
+_FIFO = Layout(FifoRecord, Fifo, derived=("entries", "queue"))
+_TICKET = Layout(TicketRecord, FifoTicket, derived=("timer", "entry"))
 
 
 @dataclass
@@ -74,7 +75,8 @@ class FifoRows:
 
     def _dump_fifos(self) -> WeightedRows:
         for fifo in self.fifos.values():
-            yield 2, _row_of_fifo(fifo)
+            holds = fifo.holds
+            yield 2, _FIFO.dump(fifo, holds=holds.count, scaled=holds.scaled, recent=holds.recent)
 
     def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
         numbers: set[int] = set()
@@ -82,18 +84,8 @@ class FifoRows:
             restoring.token(record.number)
             must(record.number not in numbers, "two fifos have the same number")
             numbers.add(record.number)
-            fifo = self.fifos[record.name] = Fifo(
-                record.name,
-                record.number,
-                record.wait_timeout_ms,
-                record.accept_timeout_ms,
-                record.done_timeout_ms,
-                record.unused_destroy_timeout_ms,
-                record.allow_overrides,
-                record.drops_tickets,
-                record.deadline_ms,
-                holds=HoldStatistics(record.holds, record.scaled, tuple(record.recent)),
-            )
+            holds = HoldStatistics(record.holds, record.scaled, tuple(record.recent))
+            fifo = self.fifos[record.name] = _FIFO.load(record, holds=holds)
             must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
             must(
                 min(record.holds, record.scaled, *record.recent) >= 0
@@ -106,25 +98,11 @@ class FifoRows:
                 self.core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
 
     def _dump_tickets(self) -> WeightedRows:
-        for fifo in self.fifos.values():
+        for name, fifo in self.fifos.items():
             for ticket in fifo.tickets():
-                timer, entry = ticket.timer, ticket.entry
-                row = [
-                    fifo.name,
-                    ticket.id,
-                    ticket.number,
-                    ticket.taken_ms,
-                    ticket.wait_timeout_ms,
-                    ticket.accept_timeout_ms,
-                    ticket.done_timeout_ms,
-                    ticket.state,
-                    ticket.since_ms,
-                    ticket.token,
-                    DISARMED if timer is None else timer.deadline_ms,
-                    ticket.receivers,
-                    0 if entry is None else entry.arrival,
-                ]
-                yield 1, row
+                deadline_ms = DISARMED if ticket.timer is None else ticket.timer.deadline_ms
+                arrival = 0 if ticket.entry is None else ticket.entry.arrival
+                yield 1, _TICKET.dump(ticket, fifo=name, deadline_ms=deadline_ms, arrival=arrival)
 
     def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
         tokens: set[int] = set()
@@ -140,17 +118,8 @@ class FifoRows:
             )
             must(record.state in _STATES, "a ticket has an unknown state")
             must(record.id not in self.tickets, "two tickets have the same id")
-            ticket = self.tickets[record.id] = FifoTicket(
-                fifo,
-                record.id,
-                record.number,
-                record.taken_ms,
-                record.since_ms,
-                *timeouts_ms,
-                _STATES[record.state],
-                record.token,
-                receivers=record.receivers,
-            )
+            ticket = _TICKET.load(record, fifo=fifo, state=_STATES[record.state])
+            self.tickets[ticket.id] = ticket
             must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
             must(
                 (ticket.receivers > 0) == (ticket.state == ACCEPTED),

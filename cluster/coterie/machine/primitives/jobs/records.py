@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from msgspec.structs import astuple
 
 from coterie.api import limits
 from coterie.api.jobs import DeadLetter
-from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
+from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
     BURIED,
     DELAYED,
@@ -30,9 +30,6 @@ from coterie.machine.primitives.jobs.tubes import (
     Tube,
     TubeQueueEntry,
 )
-
-if TYPE_CHECKING:
-    from coterie.machine.primitives.jobs.store import JobStore
 
 # The due time of jobs that are not ordered by it.
 NOT_BY_DUE = -(2**62)
@@ -93,8 +90,26 @@ class _EntryRecord(Record):
     hold_ms: int | None
 
 
-_row_of_hold = row_of(_HoldRecord)
-_row_of_entry = row_of(_EntryRecord, tubes="names")
+_TUBE = Layout(
+    _TubeRecord,
+    Tube,
+    derived=(
+        "urgent",
+        "dead",
+        "waiters",
+        "keys",
+        "keepers",
+        "due",
+        "pause",
+        "queues",
+        "ready",
+        "delayed",
+    ),
+)
+_JOB = Layout(_JobRecord, Job, derived=("entry", "hold"))
+_DUE_JOB = Layout(_JobRecord, compat.DueJob, derived=("entry", "hold"))
+_HOLD = Layout(_HoldRecord, Hold)
+_ENTRY = Layout(_EntryRecord, TubeQueueEntry, derived=("name", "parked"))
 
 
 def tables(store: JobStore) -> tuple[Table, ...]:
@@ -115,21 +130,21 @@ class _Rows:
         self._store = store
 
     def dump_counters(self) -> WeightedRows:
-        store = self._store
-        yield 1, [store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped]
+        yield 1, [getattr(self._store, name) for name in _CountersRecord.__struct_fields__]
 
     def load_counters(self, records: Iterable[_CountersRecord], _: Restoring) -> None:
         store, found = self._store, [astuple(record) for record in records]
         must(len(found) == 1, "there must be one record with counters of jobs")
         must(min(found[0]) >= 0, "a counter is below zero")
-        store.last_id, store.tubes_made, store.burials, store.timeouts, store.skipped = found[0]
+        for name, value in zip(_CountersRecord.__struct_fields__, found[0], strict=True):
+            setattr(store, name, value)
         must(store.skipped <= store.last_id, "more ids were skipped than exist")
 
     def dump_tubes(self) -> WeightedRows:
-        for name, tube in self._store.tubes.items():
+        for tube in self._store.tubes.values():
             pause = tube.pause
-            paused = (None, None) if pause is None else (pause.for_ms, pause.deadline_ms)
-            yield 1, [name, tube.number, tube.total, tube.deletes, tube.pauses, *paused]
+            for_ms, ends_ms = (None, None) if pause is None else (pause.for_ms, pause.deadline_ms)
+            yield 1, _TUBE.dump(tube, paused_for_ms=for_ms, resumes_ms=ends_ms)
 
     def load_tubes(self, records: Iterable[_TubeRecord], _: Restoring) -> None:
         store, numbers = self._store, set[int]()
@@ -137,9 +152,7 @@ class _Rows:
             must(0 < record.number <= store.tubes_made, "a tube was never made")
             must(record.number not in numbers, "two tubes have one number")
             numbers.add(record.number)
-            tube = store.tubes[record.name] = Tube(
-                record.name, record.number, store.jobs, record.total, record.deletes, record.pauses
-            )
+            tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
             if record.paused_for_ms is not None:
                 must(record.resumes_ms is not None, "a pause has no end")
                 assert record.resumes_ms is not None
@@ -150,26 +163,14 @@ class _Rows:
 
     def dump_jobs(self) -> WeightedRows:
         for job in self._store.jobs.values():
-            yield (
-                weight_of(job.size),
-                [
-                    job.id,
-                    job.tube.name,
-                    job.body,
-                    job.is_text,
-                    job.key,
-                    job.priority,
-                    job.delay_ms,
-                    job.ttr_ms,
-                    job.created_ms,
-                    NOT_BY_DUE if job.due_ms is None else job.due_ms,
-                    job.state,
-                    job.rank if job.state in {DELAYED, BURIED} else 0,
-                    job.dead_letter,
-                    job.at_ms,
-                    None if job.history is None else list(astuple(job.history)),
-                ],
+            row = _JOB.dump(
+                job,
+                tube=job.tube.name,
+                due_ms=NOT_BY_DUE if job.due_ms is None else job.due_ms,
+                rank=job.rank if job.state in {DELAYED, BURIED} else 0,
+                history=None if job.history is None else list(astuple(job.history)),
             )
+            yield weight_of(job.size), row
 
     def load_jobs(self, records: Iterable[_JobRecord], _: Restoring) -> None:
         store, burials = self._store, set[int]()
@@ -188,22 +189,7 @@ class _Rows:
                 "a job that is not delayed has a date",
             )
             tube = store.tubes[record.tube]
-            kind = Job if record.due_ms == NOT_BY_DUE else compat.DueJob
-            job = kind(
-                record.id,
-                tube,
-                record.body,
-                record.is_text,
-                record.key,
-                record.priority,
-                record.delay_ms,
-                record.ttr_ms,
-                record.created_ms,
-                record.dead_letter,
-                record.state,
-                history=record.history,
-            )
-            compat.set_due(job, record.due_ms)
+            job = (_JOB if record.due_ms == NOT_BY_DUE else _DUE_JOB).load(record, tube=tube)
             must(
                 not job.has_live_key or tube.job_of(record.key or "") is None,
                 "two jobs have one key",
@@ -229,7 +215,8 @@ class _Rows:
         tubes = self._store.tubes.values()
         reserved = [job for tube in tubes for job in tube.queues[RESERVED].after(None, None)]
         for job in sorted(reserved, key=attrgetter("rank")):
-            yield 1, _row_of_hold(job.hold)
+            assert job.hold is not None
+            yield 1, _HOLD.dump(job.hold)
 
     def load_holds(self, records: Iterable[_HoldRecord], restoring: Restoring) -> None:
         store = self._store
@@ -244,7 +231,7 @@ class _Rows:
             else:
                 owned_key = (KIND, job.tube.name, str(job.id))
                 restoring.own(record.session, owned_key, record.token)
-            hold = Hold(job.id, record.token, record.session, record.since_ms, record.deadline_ms)
+            hold = _HOLD.load(record)
             job.mark_reserved(hold)
             store.arm_hold(hold)
             reserved.append(job)
@@ -256,7 +243,7 @@ class _Rows:
 
     def dump_entries(self) -> WeightedRows:
         for entry in self._store.entries():
-            yield len(entry.tubes), _row_of_entry(entry)
+            yield len(entry.tubes), _ENTRY.dump(entry, tubes=entry.names)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         store = self._store
@@ -273,17 +260,7 @@ class _Rows:
             )
             last = (record.tubes[0], record.arrival)
             tubes = tuple(store.tubes[name] for name in record.tubes)
-            entries.append(
-                TubeQueueEntry(
-                    record.tubes[0],
-                    record.session,
-                    record.arrival,
-                    record.since_ms,
-                    tubes,
-                    record.limit,
-                    record.hold_ms,
-                )
-            )
+            entries.append(_ENTRY.load(record, name=record.tubes[0], tubes=tubes))
             restoring.add_wait(entries[-1])
         for entry in sorted(entries, key=attrgetter("arrival")):
             store.enter(entry)

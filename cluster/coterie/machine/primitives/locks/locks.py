@@ -19,8 +19,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import ClassVar
 
-from msgspec.structs import asdict
-
 from coterie.api import limits
 from coterie.api.locks import (
     AcquireLock,
@@ -44,11 +42,11 @@ from coterie.machine.kernel.primitive import (
     Blocker,
     Check,
     Grant,
+    Layout,
     Primitive,
     Record,
     Table,
     WeightedRows,
-    row_of,
     target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, must
@@ -95,7 +93,8 @@ class _EntryRecord(Record):
     note: str | None = None
 
 
-_row_of_entry = row_of(_EntryRecord)
+_GRANT = Layout(_GrantRecord, LockGrant, derived=("wall_ms",))
+_ENTRY = Layout(_EntryRecord, LockQueueEntry, derived=("parked",))
 
 
 class Locks(Primitive):
@@ -422,10 +421,7 @@ class Locks(Primitive):
     def _dump_grants(self) -> WeightedRows:
         for name, lock in self:
             for grant in lock.holders.values():
-                yield (
-                    1,
-                    [name, grant.session, grant.token, grant.shared, grant.since_ms, grant.note],
-                )
+                yield 1, _GRANT.dump(grant, name=name)
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
         self._table.history.start_ms = self._core.wall_ms
@@ -440,20 +436,18 @@ class Locks(Primitive):
                 lock = self._table.new(record.name)
             name, newest, is_alone = record.name, record.token, not record.shared
             restoring.own(record.session, (KIND, record.name, ""), record.token)
-            lock.holders[record.token] = LockGrant(
-                record.session, record.token, record.shared, record.since_ms, record.note
-            )
+            lock.holders[record.token] = _GRANT.load(record)
 
     def _dump_entries(self) -> WeightedRows:
         for _, lock in self:
             for _, _, entry in lock.queue:
                 if isinstance(entry, LockQueueEntry):
-                    yield 1, _row_of_entry(entry)
+                    yield 1, _ENTRY.dump(entry)
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         holders: dict[str, dict[str, LockGrant]] = {}
         for record in records:
-            entry = LockQueueEntry(**asdict(record))
+            entry = _ENTRY.load(record)
             lock = self._by_name[record.name]
             must(
                 lock.entries is None or record.session not in lock.entries,

@@ -30,7 +30,7 @@ from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refu
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Handler, Record, Table, WeightedRows
+from coterie.machine.kernel.primitive import Handler, Layout, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.waits import Parked
@@ -56,6 +56,9 @@ class _MultiRecord(Record):
     priority: int
     arrival: int
     since_ms: int
+
+
+_ENTRY = Layout(_MultiRecord, MultiLockWait, derived=("name", "locks", "is_queued", "parked"))
 
 
 class MultiLocks:
@@ -291,10 +294,7 @@ class MultiLocks:
         for entry in self.entries():
             names = [name for name, _, _ in entry.locks]
             shared = [shared for _, shared, _ in entry.locks]
-            yield (
-                1 + len(names),
-                [entry.session, names, shared, entry.priority, entry.arrival, entry.since_ms],
-            )
+            yield 1 + len(names), _ENTRY.dump(entry, names=names, shared=shared)
 
     def _load(self, records: Iterable[_MultiRecord], restoring: Restoring) -> None:
         table = self._table
@@ -306,9 +306,7 @@ class MultiLocks:
             locks = tuple(
                 (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
             )
-            entry = MultiLockWait(
-                locks[0][0], record.session, record.arrival, record.since_ms, record.priority, locks
-            )
+            entry = _ENTRY.load(record, name=locks[0][0], locks=locks)
             entries.append(entry)
             restoring.add_wait(entry)
         # The entries of a session are served in order of arrival.

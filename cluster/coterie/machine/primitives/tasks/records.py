@@ -10,7 +10,7 @@ from coterie.api.failures import LastError
 from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
-from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
+from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.tasks.pools import (
     KIND,
@@ -103,8 +103,31 @@ class _StopRecord(Record):
     own: int
 
 
-_row_of_task = row_of(_TaskRecord, pool="pool.name")
-_row_of_run = row_of(_RunRecord, pool="task.pool.name", id="task.id")
+_POOL = Layout(
+    _PoolRecord,
+    Pool,
+    derived=(
+        "tasks",
+        "ids",
+        "runs",
+        "free",
+        "counts",
+        "workers",
+        "named",
+        "mentions",
+        "selective",
+        "queue",
+        "entries",
+        "awaited",
+        "fresh",
+    ),
+)
+_WORKER = Layout(_WorkerRecord, PoolWorker, derived=("held",))
+_TASK = Layout(_TaskRecord, Task, derived=("runs", "timing"))
+_TIMING = Layout(_TimingRecord, TaskTiming, derived=("slot",))
+_RUN = Layout(_RunRecord, Run, derived=("task", "deadline_ms"))
+_STOP = Layout(_StopRecord, PendingStop)
+_ENTRY = Layout(_EntryRecord, WorkerQueueEntry, derived=("only", "parked"))
 
 
 def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
@@ -129,29 +152,26 @@ class _Rows:
 
     def dump_pools(self) -> WeightedRows:
         for pool in self._pools.values():
-            yield 1, [pool.name, pool.cap, pool.give_back, pool.last_number]
+            yield 1, _POOL.dump(pool)
 
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
         for record in in_order(records, "pools", "name"):
             must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
-            self._pools[record.name] = Pool(
-                record.name, record.cap, record.give_back, record.last_number
-            )
+            self._pools[record.name] = _POOL.load(record)
 
     def dump_workers(self) -> WeightedRows:
         for pool in self._pools.values():
             for worker in pool.workers.values():
                 only = None if worker.only is None else list(worker.only)
                 weight = weight_of(0 if only is None else sum(len(id) for id in only))
-                row = [pool.name, worker.session, worker.token, worker.since_ms, worker.limit, only]
-                yield weight, row
+                yield weight, _WORKER.dump(worker, pool=pool.name, only=only)
 
     def load_workers(self, records: Iterable[_WorkerRecord], restoring: Restoring) -> None:
         for record in in_order(records, "workers", "pool", "token"):
             pool = self._pools[record.pool]
             must(record.session not in pool.workers, "a session works in a pool twice")
             restoring.own(record.session, (KIND, pool.name, ""), record.token)
-            worker = PoolWorker(record.session, record.token, record.since_ms, record.limit)
+            worker = _WORKER.load(record, only=None)
             pool.workers[record.session] = worker
             pool.set_only(worker, record.only)
             self._tasks.workers += 1
@@ -163,52 +183,24 @@ class _Rows:
                 error = task.last_error
                 size = 0 if task.data is None else len(task.data)
                 size += 0 if error is None else len(error.message)
-                yield weight_of(size), _row_of_task(task)
+                yield weight_of(size), _TASK.dump(task, pool=pool.name)
 
     def load_tasks(self, records: Iterable[_TaskRecord], restoring: Restoring) -> None:
         for record in in_order(records, "tasks", "pool", "id"):
             pool = self._pools[record.pool]
-            pool.tasks[record.id] = Task(
-                pool,
-                record.id,
-                record.data,
-                record.is_text,
-                record.is_renewed,
-                record.max_failures,
-                record.last_error,
-                record.last_run,
-            )
+            pool.tasks[record.id] = _TASK.load(record, pool=pool)
             self._tasks.tasks += 1
         for pool in self._pools.values():
             # At once: a million of them one by one take seconds.
             pool.ids.update(pool.tasks)
 
     def dump_timings(self) -> WeightedRows:
-        for pool in self._pools.values():
+        for name, pool in self._pools.items():
             for id in pool.ids:
-                timing = pool.tasks[id].timing
-                if timing is not None:
+                if (timing := pool.tasks[id].timing) is not None:
                     slot = timing.slot
-                    yield (
-                        2,
-                        [
-                            pool.name,
-                            id,
-                            list(timing.schedule),
-                            timing.paused,
-                            timing.revision,
-                            timing.after_ms,
-                            timing.seen_ms,
-                            timing.ran_ms,
-                            None if slot is None else slot.slot_ms,
-                            None if slot is None else slot.due_ms,
-                            timing.is_over,
-                            timing.buffered_ms,
-                            timing.fired,
-                            timing.skipped,
-                            timing.missed,
-                        ],
-                    )
+                    slot_ms, due_ms = (None, None) if slot is None else (slot.slot_ms, slot.due_ms)
+                    yield 2, _TIMING.dump(timing, pool=name, id=id, slot_ms=slot_ms, due_ms=due_ms)
 
     def load_timings(self, records: Iterable[_TimingRecord], restoring: Restoring) -> None:
         revisions: set[int] = set()
@@ -217,20 +209,7 @@ class _Rows:
             must(record.revision not in revisions, "two schedules have the same revision")
             revisions.add(record.revision)
             task = self._pools[record.pool].tasks[record.id]
-            timing = task.timing = TaskTiming(
-                record.schedule,
-                record.paused,
-                record.revision,
-                record.after_ms,
-                record.seen_ms,
-                record.ran_ms,
-                None,
-                record.is_over,
-                record.buffered_ms,
-                record.fired,
-                record.skipped,
-                record.missed,
-            )
+            timing = task.timing = _TIMING.load(record)
             must(
                 (record.slot_ms is None) == (record.due_ms is None),
                 "a slot has only one of its times",
@@ -247,7 +226,7 @@ class _Rows:
     def dump_runs(self) -> WeightedRows:
         for pool in self._pools.values():
             for run in pool.runs.values():
-                yield 1, _row_of_run(run)
+                yield 1, _RUN.dump(run, pool=pool.name, id=run.task.id, due_ms=run.due_ms)
 
     def load_runs(self, records: Iterable[_RunRecord], restoring: Restoring) -> None:
         held: list[Run] = []
@@ -255,12 +234,10 @@ class _Rows:
             pool = self._pools[record.pool]
             must(record.number <= pool.last_number, "a run's number was never given")
             task = pool.tasks[record.id]
-            run = Run(task, record.number, record.slot_ms)
+            run = _RUN.load(record, task=task)
             task.runs.append(run)
             pool.runs[run.number] = run
-            run.attempts, run.failures = record.attempts, record.failures
             must(not run.failures > run.attempts, "more attempts failed than there were")
-            run.state = record.state
             pool.counts[run.state] += 1
             self._tasks.runs.failed += run.state == FAILED
             must(
@@ -273,14 +250,13 @@ class _Rows:
             )
             if record.due_ms is not None:
                 restoring.token(record.token)
-                run.token, run.deadline_ms = record.token, record.due_ms
+                must(record.since_ms == 0, "a delayed run has a grant")
+                run.deadline_ms = record.due_ms
                 self._core.deadlines.arm(TASK_RETRY, run.token, run)
             elif record.session is None:
                 must((record.token, record.since_ms) == (0, 0), "a free run has a grant")
             else:
                 restoring.own(record.session, run.owned_key, record.token)
-                run.session, run.token = record.session, record.token
-                run.since_ms = record.since_ms
                 held.append(run)
         for run in sorted(held, key=attrgetter("token")):
             assert run.session is not None
@@ -294,13 +270,13 @@ class _Rows:
 
     def dump_stops(self) -> WeightedRows:
         for stop in self._tasks.runs.stopping:
-            yield 1, list(stop)
+            yield 1, _STOP.dump(stop)
 
     def load_stops(self, records: Iterable[_StopRecord], restoring: Restoring) -> None:
         stopping = self._tasks.runs.stopping
         for record in records:
             restoring.token(record.token)
-            stop = PendingStop(record.pool, record.id, record.session, record.token, record.own)
+            stop = _STOP.load(record)
             must(stopping.add(stop), "a session has to stop a task twice")
             restoring.own(stop.session, stop.owned_key, stop.own)
         for pool in self._pools.values():
@@ -311,7 +287,7 @@ class _Rows:
     def dump_entries(self) -> WeightedRows:
         for pool in self._pools.values():
             for _, entry in pool.queue:
-                yield 1, [pool.name, entry.session, entry.arrival, entry.since_ms]
+                yield 1, _ENTRY.dump(entry)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in in_order(records, "waiting workers", "name", "arrival"):
@@ -321,7 +297,7 @@ class _Rows:
             must(not worker.held, "a worker waits although it holds tasks")
             must(not pool.has_work_for(worker.only), "a worker waits although a task is free")
             must(worker.limit is None or worker.limit > 0, "a waiting worker has a limit of 0")
-            entry = WorkerQueueEntry(pool.name, record.session, record.arrival, record.since_ms)
+            entry = _ENTRY.load(record)
             pool.enter(entry)
             restoring.add_wait(entry)
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from msgspec.structs import asdict
-
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
-from coterie.machine.kernel.primitive import Record, Table, WeightedRows, row_of, weight_of
+from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
@@ -17,6 +15,7 @@ from coterie.machine.primitives.tickets.resources import (
     Claim,
     ClaimQueueEntry,
     Offer,
+    Resource,
     Resources,
     Ticket,
     is_utf8,
@@ -62,7 +61,24 @@ class _EntryRecord(Record):
     since_ms: int
 
 
-_row_of_entry = row_of(_EntryRecord)
+_RESOURCE = Layout(
+    _ResourceRecord,
+    Resource,
+    derived=(
+        "orphans",
+        "tickets",
+        "free",
+        "claimed",
+        "by_session",
+        "freed",
+        "queue",
+        "by_ticket",
+        "shared",
+    ),
+)
+_TICKET = Layout(_TicketRecord, Ticket, derived=("claim",))
+_CLAIM = Layout(_ClaimRecord, Claim)
+_ENTRY = Layout(_EntryRecord, ClaimQueueEntry, derived=("parked",))
 
 
 def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:
@@ -83,41 +99,26 @@ class _Rows:
 
     def dump_resources(self) -> WeightedRows:
         """Yield the resources that cannot be derived from their tickets and waiters."""
-        for name, resource in self.resources:
+        for _, resource in self.resources:
             if resource.is_lock or resource.is_swept:
-                yield 1, [name, resource.is_lock, resource.deadline_ms, resource.sweep]
+                yield 1, _RESOURCE.dump(resource)
 
     def load_resources(self, records: Iterable[_ResourceRecord], restoring: Restoring) -> None:
         sweeps = {0}
         for record in in_order(records, "resources", "name"):
-            resource = self.resources.ensure(record.name)
-            resource.is_lock, resource.sweep = record.is_lock, record.sweep
+            resource = self.resources.names[record.name] = _RESOURCE.load(record)
             if record.deadline_ms != DISARMED:
                 must(record.deadline_ms >= 0, "a sweep has a negative deadline")
                 must(record.sweep not in sweeps, "two sweeps have the same order")
                 restoring.token(record.sweep)
                 sweeps.add(record.sweep)
-                resource.deadline_ms = record.deadline_ms
                 self.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
 
     def dump_tickets(self) -> WeightedRows:
         for name, resource in self.resources:
             for ticket in resource.tickets.values():
-                yield (
-                    weight_of(size(ticket.data) + sizes(ticket.previous_issues)),
-                    [
-                        name,
-                        ticket.name,
-                        ticket.order,
-                        ticket.issuer,
-                        ticket.token,
-                        ticket.since_ms,
-                        ticket.data,
-                        ticket.is_text,
-                        ticket.is_orphan,
-                        ticket.previous_issues,
-                    ],
-                )
+                weight = weight_of(size(ticket.data) + sizes(ticket.previous_issues))
+                yield weight, _TICKET.dump(ticket, resource=name)
 
     def load_tickets(self, records: Iterable[_TicketRecord], restoring: Restoring) -> None:
         for record in in_order(records, "tickets", "resource", "order"):
@@ -137,27 +138,13 @@ class _Rows:
                 restoring.token(record.token)
             else:
                 restoring.own(record.issuer, (KIND, name, ISSUED + record.name), record.token)
-            self.resources.add(
-                resource,
-                Ticket(
-                    record.name,
-                    record.order,
-                    record.issuer,
-                    record.token,
-                    record.since_ms,
-                    record.data,
-                    record.is_text,
-                    record.is_orphan,
-                    record.previous_issues,
-                ),
-            )
+            self.resources.add(resource, _TICKET.load(record))
 
     def dump_claims(self) -> WeightedRows:
         for name, resource in self.resources:
             for ticket in resource.claimed.values():
-                claim = ticket.claim
-                assert claim is not None
-                yield 1, [name, ticket.name, claim.session, claim.token, claim.since_ms]
+                assert ticket.claim is not None
+                yield 1, _CLAIM.dump(ticket.claim, name=name, ticket=ticket.name)
 
     def load_claims(self, records: Iterable[_ClaimRecord], restoring: Restoring) -> None:
         for record in in_order(records, "claims", "name", "token"):
@@ -166,9 +153,7 @@ class _Rows:
             ticket = resource.tickets[record.ticket]
             must(ticket.claim is None, "a ticket is claimed twice")
             restoring.own(record.session, (KIND, name, CLAIMED + ticket.name), record.token)
-            self.resources.hold(
-                resource, ticket, Claim(record.session, record.token, record.since_ms)
-            )
+            self.resources.hold(resource, ticket, _CLAIM.load(record))
         for _, resource in self.resources:
             are_claimed = all(ticket.claim for ticket in resource.orphans.values())
             must(resource.is_swept or are_claimed, "an orphaned ticket has no sweep")
@@ -181,11 +166,11 @@ class _Rows:
     def dump_entries(self) -> WeightedRows:
         for _, resource in self.resources:
             for entry in resource.queue:
-                yield 1, _row_of_entry(entry)
+                yield 1, _ENTRY.dump(entry)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in in_order(records, "waiting claims", "name", "arrival"):
-            resource, entry = self.resources.ensure(record.name), ClaimQueueEntry(**asdict(record))
+            resource, entry = self.resources.ensure(record.name), _ENTRY.load(record)
             must(
                 entry.another or (entry.session, entry.ticket) not in resource.shared,
                 "a session waits for a ticket twice",
