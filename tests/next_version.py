@@ -14,7 +14,7 @@ from unittest import mock
 from coterie.api import limits
 from coterie.api.barriers import EnterBarrier
 from coterie.api.schema import levels
-from coterie.api.schema.base import QueueFull
+from coterie.api.schema.base import SESSION_OBJECTS, QueueFull
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.sessions import Session
@@ -24,7 +24,7 @@ from coterie.wire import commands
 def _check_session_limit(core: Core, session: Session) -> QueueFull | None:
     limit = core.at_level({1: limits.OWNED_PER_SESSION_MAX, 2: 2})
     if session.size + core.headroom > limit:
-        return QueueFull("things of a session", limit)
+        return QueueFull(SESSION_OBJECTS, limit)
     return None
 
 

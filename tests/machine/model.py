@@ -23,6 +23,7 @@ from coterie.api.locks import (
     ReleaseLocks,
 )
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     Command,
@@ -546,7 +547,7 @@ class Model:
             w for w in self.waits if not w.several and (w.lock, w.session) == (lock, session.id)
         ]
         if not mine and not same and self.session_size(session.id) >= limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         can_wait = command.wait_ms > 0 and len(self.waits) < limits.PARKED_MAX
         line, arrival = self.line(lock), self.arrival(session, lock)
         if mine:
@@ -650,7 +651,7 @@ class Model:
         if not same:
             new = [lock for lock in modes if lock not in own]
             if new and self.session_size(session.id) + len(new) > limits.OWNED_PER_SESSION_MAX:
-                return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+                return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
             if len(self.known() | set(modes)) > limits.LOCKS_MAX:
                 return QueueFull("locks", limits.LOCKS_MAX)
         lacking = self.lacks(session.id, wants, rank)

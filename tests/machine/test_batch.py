@@ -27,6 +27,7 @@ from coterie.api.locks import (
     ReleaseLock,
 )
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Command,
     NotHolder,
@@ -132,7 +133,7 @@ def test_all_or_nothing_wants_each_thing_once_and_nothing_unchecked() -> None:
 
 @pytest.mark.parametrize(
     ("limit", "what"),
-    [("LOCKS_MAX", "locks"), ("OWNED_PER_SESSION_MAX", "things of a session")],
+    [("LOCKS_MAX", "locks"), ("OWNED_PER_SESSION_MAX", SESSION_OBJECTS)],
 )
 def test_an_atomic_batch_checks_limits_as_a_whole(
     limit: str, what: str, monkeypatch: pytest.MonkeyPatch

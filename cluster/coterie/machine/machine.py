@@ -53,7 +53,7 @@ from coterie.machine.kernel.entry import (
 )
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.machine.kernel.outcomes import OriginOutcomes
-from coterie.machine.kernel.primitive import Check, Handler, Primitive, Refresh
+from coterie.machine.kernel.primitive import Check, Handler, Primitive, Refresh, WallTimePrimitive
 from coterie.machine.kernel.sessions import Session, next_sweep, principal_of
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.primitives.access import Access
@@ -163,6 +163,7 @@ class Machine:
             self.revocations,
         )
         core.add(self.primitives)
+        self._on_wall_time = [one for one in self.primitives if isinstance(one, WallTimePrimitive)]
         self.history = EventLog()
         self.checks: dict[type[Command], Check] = {}
         self.refreshers: dict[type[Outcome], Refresh] = {SessionOpened: self._open_again}
@@ -257,18 +258,21 @@ class Machine:
 
     def is_due_at(self, wall_ms: int) -> bool:
         """Return whether a schedule or the date of a job is due at this wall time."""
-        slot_ms = self.next_wall_ms()
-        return (slot_ms is not None and slot_ms <= wall_ms) or self.tasks.slots.is_ahead_of(wall_ms)
+        if (next_ms := self.next_wall_ms()) is not None and next_ms <= wall_ms:
+            return True
+        return any(primitive.is_ahead_of(wall_ms) for primitive in self._on_wall_time)
 
     def next_wall_ms(self) -> int | None:
         """Return the wall time at which the next schedule or date of a job is due.
 
         It cannot be converted to cluster time, because the wall clock of the leader may be set.
         """
-        slot_ms, date_ms = self.core.wall_deadlines.next_ms(), self.jobs.store.next_date_ms()
-        if slot_ms is None or date_ms is None:
-            return date_ms if slot_ms is None else slot_ms
-        return min(slot_ms, date_ms)
+        earliest = self.core.wall_deadlines.next_ms()
+        for primitive in self._on_wall_time:
+            next_ms = primitive.next_wall_ms()
+            if next_ms is not None and (earliest is None or next_ms < earliest):
+                earliest = next_ms
+        return earliest
 
     # Reading.
 
@@ -328,9 +332,9 @@ class Machine:
             tubes=len(self.jobs.store.tubes),
             tube_waiters=self.jobs.store.waiters,
             pools=len(self.tasks),
-            tasks=self.tasks.tasks,
+            tasks=self.tasks.store.tasks,
             tasks_failed=self.tasks.runs.failed,
-            pool_workers=self.tasks.workers,
+            pool_workers=self.tasks.store.workers,
             barriers=len(self.barriers),
             parked=self.core.parked,
             answers=sum(len(answers.by_seq) for answers in self.requests.origins.values()),
@@ -376,8 +380,7 @@ class Machine:
             request_id = RequestId(node, boot, request.seq)
             outcome = _VOID if memory is None else self._answer(memory, request_id, request)
             core.answers.append(RequestOutcome(request_id, outcome))
-            if core.dirty:
-                core.settle()
+            core.settle()
 
     def _answer(
         self, memory: OriginOutcomes, request_id: RequestId, request: LogRequest
@@ -525,9 +528,8 @@ class Machine:
             kind, target = due
             self._timers[kind](target)
             core.settle()
-        while self.jobs.store.process_date():
-            core.settle()
-        self.tasks.slots.follow_clock()
+        for primitive in self._on_wall_time:
+            primitive.process_wall_time()
         left = limits.SLOTS_DUE_PER_ENTRY_MAX
         while left and (due := core.wall_deadlines.pop_due(core.wall_ms)) is not None:
             left -= 1

@@ -145,7 +145,7 @@ def _one_unit_more() -> Off:
 
 def _queue_barged() -> Off:
     """A small request overtakes waiting ones."""
-    return edited(Semaphores, "acquire", ("if rank == 0 and semaphore", "if semaphore"))
+    return edited(Semaphores, "_refuse_acquire", ("if rank == 0 and semaphore", "if semaphore"))
 
 
 def _units_outlive() -> Off:

@@ -44,7 +44,7 @@ from coterie.api.jobs import (
     TubesKept,
     TubeView,
 )
-from coterie.api.schema.base import Command, Outcome, QueueFull, StaleToken
+from coterie.api.schema.base import SESSION_OBJECTS, Command, Outcome, QueueFull, StaleToken
 from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
 
 NOBODY = ""
@@ -540,7 +540,7 @@ class JobModel(PrimitiveModel):
         if found is None:
             return None, self.nobody(session)
         if self.session_size(session) + 1 > limits.OWNED_PER_SESSION_MAX:
-            return None, QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return None, QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         return found, None
 
     def reserve_some(self, seq: int, command: ReserveJobs) -> Outcome:
@@ -656,7 +656,7 @@ class JobModel(PrimitiveModel):
         mine = [name for name, tube in self.tubes.items() if session in tube.keepers]
         new = [name for name in dict.fromkeys(command.keep) if name not in mine]
         if self.session_size(session) + len(new) > limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         if len({*self.tubes, *new}) > max(limits.TUBES_MAX, len(self.tubes)):
             return QueueFull("tubes", limits.TUBES_MAX)
         for name in new:

@@ -47,6 +47,7 @@ from coterie.api.jobs import (
     TubesKept,
 )
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     Command,
@@ -793,7 +794,7 @@ class TestLimits:
         (session,) = drive.open(1000)
         drive.ask(*[put()] * 3)
         assert len(taken(drive, session=session, limit=3)) == 2
-        full = QueueFull("things of a session", 2)
+        full = QueueFull(SESSION_OBJECTS, 2)
         assert drive.one(ReserveJobs(MAIL, session)) == full
         assert drive.one(ReserveJob(3, session)) == full
 

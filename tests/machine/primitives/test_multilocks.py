@@ -21,6 +21,7 @@ from coterie.api.locks import (
     ReleaseLocks,
 )
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     NotHolder,
     Outcome,
@@ -314,7 +315,7 @@ def test_without_a_session_nothing_is_given() -> None:
     ("limit", "most", "what"),
     [
         ("LOCKS_MAX", 2, "locks"),
-        ("OWNED_PER_SESSION_MAX", 1, "things of a session"),
+        ("OWNED_PER_SESSION_MAX", 1, SESSION_OBJECTS),
         ("MULTI_WAITS_PER_SESSION_MAX", 0, "waits for several locks of a session"),
         ("WAITERS_PER_LOCK_MAX", 0, "waiters of a lock"),
         ("PARKED_MAX", 0, "parked requests"),

@@ -8,6 +8,7 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     NotHolder,
@@ -215,7 +216,7 @@ class TestAcquire:
         drive, (a, b, c) = dock(5)
         drive.ask(ask(a))
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
-        assert drive.one(ask(a)) == QueueFull("things of a session", 1)
+        assert drive.one(ask(a)) == QueueFull(SESSION_OBJECTS, 1)
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
         monkeypatch.setattr(limits, "GRANTS_PER_SEMAPHORE_MAX", 1)
         assert drive.one(ask(b)) == QueueFull("grants of a semaphore", 1)

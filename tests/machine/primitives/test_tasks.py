@@ -9,6 +9,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.failures import Failure
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     Command,
@@ -337,7 +338,7 @@ class TestShares:
         drive.ask(put(*"abcd"))
         assert drive.ids(session) == ["a", "b"]
         drive.ask(PutTasks("q", ()))
-        assert drive.one(Work(session, "q")) == QueueFull("things of a session", 3)
+        assert drive.one(Work(session, "q")) == QueueFull(SESSION_OBJECTS, 3)
 
     def test_the_number_of_tasks_in_an_outcome_is_limited(
         self, monkeypatch: pytest.MonkeyPatch

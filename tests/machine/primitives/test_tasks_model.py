@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.failures import Failure, LastError
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     Command,
@@ -718,7 +719,7 @@ class Model:
             return QueueFull("parked requests", limits.PARKED_MAX)
         more = is_new + (parks and not stands)
         if more and self.session_size(session.id) + more > limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         if is_new and len(pool.workers) >= limits.WORKERS_PER_POOL_MAX:
             return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
         others = [pool.only.get(other) for _, other in pool.workers if other != session.id]

@@ -9,6 +9,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.jobs import PutJob, Reserved, ReserveJobs
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     NotHolder,
@@ -199,7 +200,7 @@ class TestIssue:
         assert isinstance(drive.one(issue(provider, "t", b"xx")), TicketIssued)
         assert drive.machine.counts().ticket_bytes == 2
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 0)
-        assert drive.one(issue(a, "t")) == QueueFull("things of a session", 0)
+        assert drive.one(issue(a, "t")) == QueueFull(SESSION_OBJECTS, 0)
         assert isinstance(drive.one(issue(provider, "t")), TicketIssued)
 
 
@@ -320,8 +321,8 @@ class TestClaim:
         drive, _, (a, b, c, _) = lab("t")
         drive.ask(claim(a), claim(b, wait_ms=500))
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
-        assert drive.one(claim(a, another=True)) == QueueFull("things of a session", 1)
-        assert drive.one(ClaimTicket(b, "attic")) == QueueFull("things of a session", 1)
+        assert drive.one(claim(a, another=True)) == QueueFull(SESSION_OBJECTS, 1)
+        assert drive.one(ClaimTicket(b, "attic")) == QueueFull(SESSION_OBJECTS, 1)
         assert isinstance(drive.one(claim(b, wait_ms=10)), Queued)
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
         monkeypatch.setattr(limits, "WAITERS_PER_RESOURCE_MAX", 1)

@@ -313,6 +313,10 @@ class GrantEnded(Refusal, frozen=True, tag=180):
         )
 
 
+SESSION_OBJECTS = "things of a session"
+"""`QueueFull.what` for the limit of a session. The text is part of digests, so it cannot change."""
+
+
 class QueueFull(Refusal, frozen=True, tag=13):
     """A limit of the cluster is reached.
 
@@ -328,7 +332,8 @@ class QueueFull(Refusal, frozen=True, tag=13):
     limit: int
 
     def detail(self) -> str:
-        return f"the limit of {self.limit} {self.what} is reached; try again later"
+        what = "objects of a session" if self.what == SESSION_OBJECTS else self.what
+        return f"the limit of {self.limit} {what} is reached; try again later"
 
 
 class Abandoned(Outcome, frozen=True, tag=14):

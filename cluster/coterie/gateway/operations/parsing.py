@@ -234,12 +234,8 @@ def check_session(text: str, field: str = "session") -> str:
     Raises:
         Problem: empty, over 100 characters, or with control characters.
     """
-    size = len(text)
-    # As in check_name: a call would cost more than the checks.
-    if 0 < size <= NAME_BYTES_MAX // 4 and text.isprintable():
-        return text
-    if size > SESSION_ID_LENGTH_MAX:
-        raise bad_request(field, f"is not a valid session id: {size} characters")
+    if len(text) > SESSION_ID_LENGTH_MAX:
+        raise bad_request(field, f"is not a valid session id: {len(text)} characters")
     return check_name(text, field)
 
 

@@ -15,7 +15,14 @@ from coterie.api import limits
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema import levels
-from coterie.api.schema.base import Outcome, Queued, QueueFull, SessionExpired, SessionNotFound
+from coterie.api.schema.base import (
+    SESSION_OBJECTS,
+    Outcome,
+    Queued,
+    QueueFull,
+    SessionExpired,
+    SessionNotFound,
+)
 from coterie.machine.kernel.deadlines import WAIT_ENDS, Deadlines
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
@@ -54,7 +61,6 @@ class Core:
         names: sorted names of all objects, by collection, such as "rooms".
         quotas: how many of them may exist.
         is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
-        dirty: kind and name of the objects whose waiters may be granted something; see `settle`.
     """
 
     def __init__(self) -> None:
@@ -80,7 +86,8 @@ class Core:
         self.names: dict[str, Sorted] = {}
         self.quotas = Quotas(self.names)
         self.is_in_atomic_batch = False
-        self.dirty: deque[tuple[str, str]] = deque()
+        # Kind and name of the objects whose waiters may be granted something; see `settle`.
+        self._dirty: deque[tuple[str, str]] = deque()
 
     def add(self, primitives: Sequence[Primitive]) -> None:
         """Set the primitives. Call this once, first."""
@@ -147,7 +154,7 @@ class Core:
     def check_session_limit(self, session: Session) -> QueueFull | None:
         """Return the refusal if a session holds and waits for as many objects as it may."""
         if session.size + len(session.revoked or ()) + self.headroom > limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         return None
 
     def revoke(self, grant: Grant, reason: str | None, *, force: bool = False) -> None:
@@ -284,7 +291,7 @@ class Core:
         """
         owner = session or self.key
         kept = None
-        if owner is not None and self.kept_positions.by_owner:
+        if owner is not None:
             kept = self.kept_positions.find((owner, kind, "\n".join(names)), self.now_ms)
         if kept is None:
             return self.next_arrival(), self.now_ms
@@ -383,11 +390,10 @@ class Core:
 
     def mark_dirty(self, kind: str, name: str) -> None:
         """Note that waiters for an object may be granted something before the next step."""
-        self.dirty.append((kind, name))
+        self._dirty.append((kind, name))
 
     def settle(self) -> None:
         """Grant released objects to waiters, until nothing more can be granted."""
-        dirty = self.dirty
-        while dirty:
-            kind, name = dirty.popleft()
+        while self._dirty:
+            kind, name = self._dirty.popleft()
             self.primitives[kind].settle(name)

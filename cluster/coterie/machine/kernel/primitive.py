@@ -250,3 +250,18 @@ class Primitive:
             entry: queue entry of the session; None if it does not wait.
         """
         return iter(())
+
+
+class WallTimePrimitive(Primitive):
+    """A primitive that depends on wall time in other ways than by `Core.wall_deadlines`."""
+
+    def next_wall_ms(self) -> int | None:
+        """Return the wall time at which `process_wall_time` next has work; None if it has none."""
+        return None
+
+    def is_ahead_of(self, wall_ms: int) -> bool:
+        """Return whether `process_wall_time` has work because the clock was set back to this time."""
+        return False
+
+    def process_wall_time(self) -> None:
+        """Do what the wall time of an entry requires, before `Core.wall_deadlines` are processed."""

@@ -117,17 +117,14 @@ class KeptPosition(NamedTuple):
 
 
 class KeptPositions:
-    """Positions of entries that recently left their queues without a grant, oldest first.
+    """Positions of entries that recently left their queues without a grant, oldest first."""
 
-    Attributes:
-        by_owner: their arrivals. A session can have several entries in the queue of a semaphore.
-    """
-
-    __slots__ = ("_by_arrival", "by_owner")
+    __slots__ = ("_by_arrival", "_by_owner")
 
     def __init__(self) -> None:
         self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
-        self.by_owner: dict[Owner, list[int]] = {}
+        # Their arrivals. A session can have several entries in the queue of a semaphore.
+        self._by_owner: dict[Owner, list[int]] = {}
 
     def __iter__(self) -> Iterator[KeptPosition]:
         return iter(self._by_arrival.values())
@@ -137,11 +134,11 @@ class KeptPositions:
         if len(self._by_arrival) >= limits.KEPT_POSITIONS_MAX:
             self.forget(next(iter(self._by_arrival)))
         self._by_arrival[kept.arrival] = kept
-        insort(self.by_owner.setdefault(kept.owner, []), kept.arrival)
+        insort(self._by_owner.setdefault(kept.owner, []), kept.arrival)
 
     def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
         """Return the first position to which this owner can still return."""
-        for arrival in self.by_owner.get(owner, ()):
+        for arrival in self._by_owner.get(owner, ()):
             kept = self._by_arrival[arrival]
             if kept.until_ms > now_ms:
                 return kept
@@ -151,10 +148,10 @@ class KeptPositions:
         """Drop a position, if it is kept: its owner has returned, or was granted the object."""
         kept = self._by_arrival.pop(arrival, None)
         if kept is not None:
-            arrivals = self.by_owner[kept.owner]
+            arrivals = self._by_owner[kept.owner]
             arrivals.remove(arrival)
             if not arrivals:
-                del self.by_owner[kept.owner]
+                del self._by_owner[kept.owner]
 
     def forget_old(self, now_ms: int) -> None:
         """Drop expired positions, at most a fixed number per log entry."""

@@ -253,9 +253,9 @@ class Rooms(Primitive):
 
     def delete(self, command: DeleteRoom, _: RequestId) -> Outcome:
         """Delete a room. A later room of the same name does not accept its passes."""
-        room = self._by_name.get(command.room)
-        if room is None:
-            return RoomNotFound(command.room)
+        if (refusal := self._refuse(command)) is not None:
+            return refusal
+        room = self._by_name[command.room]
         self._stop(room)
         del self._by_name[room.name]
         self._emit("deleted", room)
@@ -263,9 +263,9 @@ class Rooms(Primitive):
 
     def join(self, command: JoinRoom, _: RequestId) -> Outcome:
         """Assign the next place; the first one that waits starts the timer."""
-        core, room = self._core, self._by_name.get(command.room)
-        if room is None:
-            return RoomNotFound(command.room)
+        if (refusal := self._refuse(command)) is not None:
+            return refusal
+        core, room = self._core, self._by_name[command.room]
         if room.is_idle(core.now_ms):
             self._restart(room)
         room.joined += 1

@@ -172,10 +172,10 @@ class Semaphores(Primitive):
         self.refreshers = {UnitsGranted: self._refresh}
         target = target_in(KIND, "name")
         self.checks = {
-            SetSemaphore: Check(target, self._would_refuse_to_set),
-            DeleteSemaphore: Check(target, self._would_refuse_to_delete),
-            AcquireSemaphore: Check(target, self._would_refuse_to_grant),
-            ReleaseSemaphore: Check(target, self._would_refuse_to_release),
+            SetSemaphore: Check(target, self._refuse_set),
+            DeleteSemaphore: Check(target, self._refuse_delete),
+            AcquireSemaphore: Check(target, self._refuse_acquire),
+            ReleaseSemaphore: Check(target, self._refuse_release),
         }
         self.tables = (
             Table("semaphores", _SemaphoreRecord, self._dump_semaphores, self._load_semaphores),
@@ -187,7 +187,7 @@ class Semaphores(Primitive):
 
     def set(self, command: SetSemaphore, _: RequestId) -> Outcome:
         """Create the semaphore, or change its limit."""
-        if (refusal := self._would_refuse_to_set(command)) is not None:
+        if (refusal := self._refuse_set(command)) is not None:
             return refusal
         core, name = self._core, command.name
         semaphore = self._by_name.get(name)
@@ -214,7 +214,7 @@ class Semaphores(Primitive):
 
     def delete(self, command: DeleteSemaphore, _: RequestId) -> Outcome:
         """Delete the semaphore, if it has no holders and waiters."""
-        if (refusal := self._would_refuse_to_delete(command)) is not None:
+        if (refusal := self._refuse_delete(command)) is not None:
             return refusal
         name = command.name
         del self._by_name[name]
@@ -223,18 +223,15 @@ class Semaphores(Primitive):
 
     def acquire(self, command: AcquireSemaphore, _: RequestId) -> Outcome | Parked:
         """Grant the units, let the request wait, or refuse it."""
+        refusal = self._refuse_acquire(command)
+        if refusal is not None and (command.wait_ms <= 0 or type(refusal) is not SemaphoreFull):
+            return refusal
         core, name, units = self._core, command.name, command.units
-        found = self._find(command)
-        if isinstance(found, Refusal):
-            return found
-        session, semaphore = found
+        session, semaphore = core.holder(command.session), self._by_name[name]
         arrival, since_ms = core.arrival(session.id, KIND, name)
-        rank = semaphore.rank(command.priority, arrival)
-        if rank == 0 and semaphore.fits(units):
+        if refusal is None:
             core.kept_positions.forget(arrival)
             return self._grant(semaphore, session, name, units, command.note)
-        if command.wait_ms <= 0:
-            return self._full(semaphore, name, units, rank, len(semaphore.queue))
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
@@ -242,12 +239,12 @@ class Semaphores(Primitive):
         entry = SemaphoreQueueEntry(
             name, session.id, arrival, since_ms, units, command.priority, command.note
         )
-        self._enter(semaphore, entry, rank)
+        self._enter(semaphore, entry)
         return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseSemaphore, _: RequestId) -> Outcome:
         """Release units of a grant, if the session holds it under this token."""
-        if (refusal := self._would_refuse_to_release(command)) is not None:
+        if (refusal := self._refuse_release(command)) is not None:
             return refusal
         core, name, token = self._core, command.name, command.token
         session = core.sessions.get(command.session)
@@ -326,7 +323,7 @@ class Semaphores(Primitive):
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for one unit and the default priority."""
-        return self._would_refuse_to_grant(AcquireSemaphore(session, name))
+        return self._refuse_acquire(AcquireSemaphore(session, name))
 
     def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return all holders, including the session itself, then the waiters ahead.
@@ -401,12 +398,12 @@ class Semaphores(Primitive):
             return None
         return replace(granted, units=self.units(name, token))
 
-    def _would_refuse_to_set(self, command: SetSemaphore) -> Refusal | None:
+    def _refuse_set(self, command: SetSemaphore) -> Refusal | None:
         if command.name in self._by_name:
             return None
         return self._core.full("semaphores", limits.SEMAPHORES_MAX, command.name)
 
-    def _would_refuse_to_delete(self, command: DeleteSemaphore) -> Refusal | None:
+    def _refuse_delete(self, command: DeleteSemaphore) -> Refusal | None:
         name = command.name
         semaphore = self._by_name.get(name)
         if semaphore is None:
@@ -423,33 +420,8 @@ class Semaphores(Primitive):
             holder_token,
         )
 
-    def _would_refuse_to_grant(self, command: AcquireSemaphore) -> Refusal | None:
-        found = self._find(command)
-        if isinstance(found, Refusal):
-            return found
-        session, semaphore = found
-        arrival, _ = self._core.arrival(session.id, KIND, command.name)
-        rank = semaphore.rank(command.priority, arrival)
-        if rank == 0 and semaphore.fits(command.units):
-            return None
-        return self._full(semaphore, command.name, command.units, rank, len(semaphore.queue))
-
-    def _would_refuse_to_release(self, command: ReleaseSemaphore) -> Refusal | None:
-        name, token = command.name, command.token
-        session = self._core.sessions.get(command.session)
-        if session is None:
-            return self._core.session_refusal(command.session)
-        if session.owned.get(_owned(name, token)) == token:
-            return None
-        semaphore = self._by_name.get(name)
-        if semaphore is None:
-            return SemaphoreNotFound(name)
-        if not semaphore.holders or token in semaphore.holders:
-            return NotHolder(name, session.id, KIND)
-        return StaleToken(name, token, _newest(semaphore), KIND)
-
-    def _find(self, command: AcquireSemaphore) -> tuple[Session, Semaphore] | Refusal:
-        """Return the session and the semaphore, or a refusal that no wait would change."""
+    def _refuse_acquire(self, command: AcquireSemaphore) -> Refusal | None:
+        """Return why the units cannot be granted now. A request can wait only after `SemaphoreFull`."""
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
@@ -463,7 +435,24 @@ class Semaphores(Primitive):
             return refusal
         if len(semaphore.holders) >= limits.GRANTS_PER_SEMAPHORE_MAX:
             return QueueFull("grants of a semaphore", limits.GRANTS_PER_SEMAPHORE_MAX)
-        return session, semaphore
+        rank = semaphore.rank(command.priority, core.arrival(session.id, KIND, name)[0])
+        if rank == 0 and semaphore.fits(command.units):
+            return None
+        return self._full(semaphore, name, command.units, rank, len(semaphore.queue))
+
+    def _refuse_release(self, command: ReleaseSemaphore) -> Refusal | None:
+        name, token = command.name, command.token
+        session = self._core.sessions.get(command.session)
+        if session is None:
+            return self._core.session_refusal(command.session)
+        if session.owned.get(_owned(name, token)) == token:
+            return None
+        semaphore = self._by_name.get(name)
+        if semaphore is None:
+            return SemaphoreNotFound(name)
+        if not semaphore.holders or token in semaphore.holders:
+            return NotHolder(name, session.id, KIND)
+        return StaleToken(name, token, _newest(semaphore), KIND)
 
     def _take(self, name: str, token: int, units: int) -> None:
         """Remove units from a grant, and the grant with its last unit."""
@@ -493,7 +482,8 @@ class Semaphores(Primitive):
         semaphore.held += grant.units
         self.grants += 1
 
-    def _enter(self, semaphore: Semaphore, entry: SemaphoreQueueEntry, rank: int) -> None:
+    def _enter(self, semaphore: Semaphore, entry: SemaphoreQueueEntry) -> None:
+        rank = semaphore.rank(entry.priority, entry.arrival)
         semaphore.queue.insert(rank, (entry.priority, entry.arrival, entry))
         self.waiters += 1
 
@@ -552,7 +542,7 @@ class Semaphores(Primitive):
             must(record.units > 0, "a queue entry is for no units")
             entry = _ENTRY.load(record)
             semaphore = self._by_name[record.name]
-            self._enter(semaphore, entry, semaphore.rank(entry.priority, entry.arrival))
+            self._enter(semaphore, entry)
             restoring.add_wait(entry)
         for semaphore in self._by_name.values():
             if semaphore.queue:

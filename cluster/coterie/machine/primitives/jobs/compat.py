@@ -15,7 +15,7 @@ from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.jobs import STATES, DuplicateKey, KeepTubes, PutJob, TubesKept
-from coterie.api.schema.base import QueueFull, Refusal
+from coterie.api.schema.base import SESSION_OBJECTS, QueueFull, Refusal
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows
@@ -101,7 +101,7 @@ class KeptTubes:
         kept = dict.fromkeys(command.keep)
         new = [name for name in kept if _kept(name) not in session.owned]
         if session.size + len(new) > limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         absent = [name for name in new if name not in tubes]
         if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
             return refusal

@@ -62,7 +62,7 @@ from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Blocker, Check, Primitive
+from coterie.machine.kernel.primitive import Blocker, Check, WallTimePrimitive
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.jobs import compat
@@ -74,7 +74,7 @@ from coterie.machine.primitives.jobs.views import JobViews
 _NOTHING = Reserved(())
 
 
-class Jobs(Primitive):
+class Jobs(WallTimePrimitive):
     """All jobs and tubes.
 
     Attributes:
@@ -109,8 +109,8 @@ class Jobs(Primitive):
         self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(_put_target, self._would_refuse_to_put, _stores),
-            DeleteJob: Check(_job_target, self._would_refuse_to_delete),
+            PutJob: Check(_put_target, self._refuse_put, _stores),
+            DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
             BuryJob: Check(_job_target, self._check_token),
             TouchJob: Check(_job_target, self._check_token),
@@ -126,7 +126,7 @@ class Jobs(Primitive):
     def put(self, command: PutJob, _: RequestId) -> JobPut | Refusal:
         """Add a job. A waiting worker can get it in the same step."""
         core, name = self._core, command.tube
-        if (refusal := self._would_refuse_to_put(command)) is not None:
+        if (refusal := self._refuse_put(command)) is not None:
             return refusal
         store = self.store
         tube = store.tube(name)
@@ -190,7 +190,7 @@ class Jobs(Primitive):
 
     def delete(self, command: DeleteJob, _: RequestId) -> JobDeleted | Refusal:
         """Delete a job: with the token if it is reserved, otherwise without one."""
-        if (refusal := self._would_refuse_to_delete(command)) is not None:
+        if (refusal := self._refuse_delete(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         job.tube.deletes += 1
@@ -334,6 +334,14 @@ class Jobs(Primitive):
         self.store.last_id += gap
         self.store.skipped += gap
 
+    def next_wall_ms(self) -> int | None:
+        return self.store.next_date_ms()
+
+    def process_wall_time(self) -> None:
+        """Make the jobs with a past date ready."""
+        while self.store.process_date():
+            self._core.settle()
+
     def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Make the job of an ended session ready. If the session expired, the attempt has failed."""
         if not owned_key[2]:
@@ -439,7 +447,7 @@ class Jobs(Primitive):
             return self._core.refusal_to_renew(session)
         return self._core.check_session_limit(session) or session
 
-    def _would_refuse_to_put(self, command: PutJob) -> Refusal | None:
+    def _refuse_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom
         tube = self.store.tubes.get(command.tube)
         if tube is None:
@@ -462,7 +470,7 @@ class Jobs(Primitive):
             return quotas.refusal_to_store(*_stores(command), {})
         return None
 
-    def _would_refuse_to_delete(self, command: DeleteJob) -> Refusal | None:
+    def _refuse_delete(self, command: DeleteJob) -> Refusal | None:
         if command.token is not None:
             return self._check_token(command)
         return self._missing_or_reserved(command)

@@ -52,7 +52,7 @@ from coterie.machine.kernel.primitive import (
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.locks.multilocks import MultiLocks, not_released
+from coterie.machine.primitives.locks.multilocks import MultiLocks
 from coterie.machine.primitives.locks.queries import LockQueries
 from coterie.machine.primitives.locks.records import (
     KIND,
@@ -117,8 +117,8 @@ class Locks(Primitive):
         self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
         target = target_in(KIND, "name")
         self.checks = {
-            AcquireLock: Check(target, self._would_refuse_to_grant),
-            ReleaseLock: Check(target, self._would_refuse_to_release),
+            AcquireLock: Check(target, self._refuse_acquire),
+            ReleaseLock: Check(target, self._refuse_release),
         }
         self.tables = (
             Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
@@ -139,57 +139,45 @@ class Locks(Primitive):
         A session that holds the lock in this mode or a stronger one gets the same grant. If it waits
         already, the earlier mode, priority and note remain.
         """
-        core, name, shared = self._core, command.name, command.shared
-        session = core.sessions.get(command.session)
-        if session is None:
-            return core.session_refusal(command.session)
-        token = session.owned.get((KIND, name, ""))
-        if token is not None:
-            return self._acquire_again(session, command, token)
-        lock = self._by_name.get(name)
-        entry = None if lock is None or lock.entries is None else lock.entries.get(session.id)
-        if entry is None and (refusal := core.check_session_limit(session)) is not None:
+        refusal = self._refuse_acquire(command)
+        if refusal is not None and type(refusal) is not LockHeld:
             return refusal
-        if lock is None:
-            if (refusal := core.full("locks", limits.LOCKS_MAX, name)) is not None:
-                return refusal
-            if core.kept_positions.by_owner:
-                core.kept_positions.forget(core.arrival(session.id, KIND, name)[0])
-            return self._table.grant(self._table.new(name), session, name, shared, command.note)
+        core, table, name, shared = self._core, self._table, command.name, command.shared
+        session = core.holder(command.session)
+        lock = self._by_name.get(name) or table.new(name)
+        own = table.own(session, name)
+        if own is not None and is_enough(own, shared):
+            core.granted_again(own.token)
+            return LockGranted(name, session.id, own.token, own.shared)
         arrival, since_ms = core.arrival(session.id, KIND, name)
-        if entry is None:
-            rank = rank_of(lock, command.priority, arrival)
-            if rank == 0 and is_compatible(lock, shared):
-                core.kept_positions.forget(arrival)
-                return self._table.grant(lock, session, name, shared, command.note)
-        else:
-            rank = rank_of(lock, entry.priority, entry.arrival)
+        if own is not None:
+            if refusal is None:
+                return table.upgrade(lock, session, own.token, command.note)
+            # An upgrade never waits, so its position is not that of an entry of the session.
+            return table.refusal(lock, name, session.id, rank_of(lock, command.priority, arrival))
+        if refusal is None:
+            core.kept_positions.forget(arrival)
+            return table.grant(lock, session, name, shared, command.note)
         if command.wait_ms <= 0:
-            return self._table.refusal(lock, name, session.id, rank)
+            return refusal
         if core.is_full:
             return QueueFull("parked requests", limits.PARKED_MAX)
+        entry = None if lock.entries is None else lock.entries.get(session.id)
         if entry is None:
             if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
                 return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
             entry = LockQueueEntry(
                 name, session.id, arrival, since_ms, shared, command.priority, command.note
             )
-            self._table.enter(lock, entry)
+            table.enter(lock, entry)
         return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseLock, _: RequestId) -> LockReleased | Refusal:
         """Release the lock, if the session holds it under this token."""
-        core, name, token = self._core, command.name, command.token
-        session = core.sessions.get(command.session)
-        if session is None:
-            return core.session_refusal(command.session)
-        owned_key = (KIND, name, "")
-        if session.owned.get(owned_key) != token:
-            return not_released(self._by_name.get(name), name, session, token)
-        session.remove_grant(owned_key)
-        self._table.take(name, token, session, "released")
-        core.events.append(Event("released", KIND, name, session.id, token))
-        return LockReleased(name)
+        if (refusal := self._refuse_release(command)) is not None:
+            return refusal
+        self._table.release(command.name, command.token, self._core.holder(command.session))
+        return LockReleased(command.name)
 
     # The interface of primitives.
 
@@ -268,7 +256,7 @@ class Locks(Primitive):
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for exclusive mode and the default priority."""
-        return self._would_refuse_to_grant(AcquireLock(session, name))
+        return self._refuse_acquire(AcquireLock(session, name))
 
     def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders and waiters that block a session.
@@ -355,19 +343,6 @@ class Locks(Primitive):
         is_held = all(self.check(name, token)[0] for _, name, token in outcome.granted())
         return outcome if session is not None and is_held else None
 
-    def _acquire_again(self, session: Session, command: AcquireLock, token: int) -> Outcome:
-        name = command.name
-        lock = self._by_name[name]
-        grant = lock.holders[token]
-        if command.shared or not grant.shared:
-            self._core.granted_again(token)
-            return LockGranted(name, session.id, token, grant.shared)
-        if len(lock.holders) == 1 and not lock.queue:
-            return self._table.upgrade(lock, session, token, command.note)
-        arrival, _ = self._core.arrival(session.id, KIND, name)
-        rank = rank_of(lock, command.priority, arrival)
-        return self._table.refusal(lock, name, session.id, rank)
-
     def _serve(self, lock: Lock, entry: LockQueueEntry, session: Session) -> None:
         table, name = self._table, entry.name
         table.remove(lock, entry)
@@ -377,44 +352,35 @@ class Locks(Primitive):
         else:
             self._core.grant(entry, table.grant(lock, session, name, entry.shared, entry.note))
 
-    def _would_refuse_to_grant(self, command: AcquireLock) -> Refusal | None:
+    def _refuse_acquire(self, command: AcquireLock) -> Refusal | None:
+        """Return why the lock cannot be granted now. A request can wait only after `LockHeld`."""
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
         lock = self._by_name.get(name)
-        token = session.owned.get((KIND, name, ""))
-        if token is not None:
-            assert lock is not None
-            is_enough = command.shared or not lock.holders[token].shared
-            if is_enough or (len(lock.holders) == 1 and not lock.queue):
-                return None
-        entry = None if lock is None or lock.entries is None else lock.entries.get(session.id)
-        if (
-            token is None
-            and entry is None
-            and (refusal := core.check_session_limit(session)) is not None
-        ):
-            return refusal
         if lock is None:
-            return core.full("locks", limits.LOCKS_MAX, name)
-        if entry is None:
-            arrival, _ = core.arrival(session.id, KIND, name)
-            rank = rank_of(lock, command.priority, arrival)
-            if token is None and rank == 0 and is_compatible(lock, command.shared):
-                return None
-        else:
+            return core.check_session_limit(session) or core.full("locks", limits.LOCKS_MAX, name)
+        own = self._table.own(session, name)
+        can_upgrade = own is not None and len(lock.holders) == 1 and not lock.queue
+        if can_upgrade or is_enough(own, command.shared):
+            return None
+        if lock.entries is not None and (entry := lock.entries.get(session.id)) is not None:
             rank = rank_of(lock, entry.priority, entry.arrival)
+            return self._table.refusal(lock, name, session.id, rank)
+        rank = rank_of(lock, command.priority, core.arrival(session.id, KIND, name)[0])
+        if own is None:
+            if (refusal := core.check_session_limit(session)) is not None:
+                return refusal
+            if rank == 0 and is_compatible(lock, command.shared):
+                return None
         return self._table.refusal(lock, name, session.id, rank)
 
-    def _would_refuse_to_release(self, command: ReleaseLock) -> Refusal | None:
+    def _refuse_release(self, command: ReleaseLock) -> Refusal | None:
         session = self._core.sessions.get(command.session)
         if session is None:
             return self._core.session_refusal(command.session)
-        if session.owned.get((KIND, command.name, "")) == command.token:
-            return None
-        lock = self._by_name.get(command.name)
-        return not_released(lock, command.name, session, command.token)
+        return self._table.refuse_release(command.name, command.token, session)
 
     # Snapshots.
 

@@ -26,10 +26,9 @@ from coterie.api.locks import (
     LocksReleased,
     ReleaseLocks,
 )
-from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.schema.base import SESSION_OBJECTS, Command, Outcome, QueueFull, Refusal
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Handler, Layout, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Session
@@ -44,7 +43,6 @@ from coterie.machine.primitives.locks.records import (
     is_alone,
     is_compatible,
     is_enough,
-    newest,
     rank_of,
 )
 
@@ -124,12 +122,10 @@ class MultiLocks:
             return core.session_refusal(command.session)
         tokens = sorted(set(command.locks))
         for name, token in tokens:
-            if session.owned.get((KIND, name, "")) != token:
-                return not_released(self._table.by_name.get(name), name, session, token)
+            if (refusal := self._table.refuse_release(name, token, session)) is not None:
+                return refusal
         for name, token in tokens:
-            session.remove_grant((KIND, name, ""))
-            self._table.take(name, token, session, "released")
-            core.events.append(Event("released", KIND, name, session.id, token))
+            self._table.release(name, token, session)
         return LocksReleased(tuple(name for name, _ in tokens))
 
     # Called by `Locks`.
@@ -235,7 +231,7 @@ class MultiLocks:
         core, table = self._core, self._table
         new = sum((KIND, name, "") not in session.owned for name, _ in wants)
         if session.size + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         absent = [name for name, _ in wants if name not in table.by_name]
         return core.full("locks", limits.LOCKS_MAX, *absent)
 
@@ -316,15 +312,6 @@ class MultiLocks:
                 "a session waits for the same locks twice",
             )
             self._enter(entry)
-
-
-def not_released(
-    lock: Lock | None, name: str, session: Session, token: int
-) -> NotHolder | StaleToken:
-    """Return why a session cannot release a lock under this token."""
-    if lock is None or not lock.holders or token in lock.holders:
-        return NotHolder(name, session.id)
-    return StaleToken(name, token, newest(lock))
 
 
 def _fits(lock: Lock, session: str, shared: bool) -> bool:

@@ -11,6 +11,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.locks import GrantEnd, LockGranted, LockHeld
+from coterie.api.schema.base import NotHolder, Refusal, StaleToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.names import Names
@@ -190,6 +191,21 @@ class LockTable:
             grant.note,
             why,
         )
+
+    def refuse_release(self, name: str, token: int, session: Session) -> Refusal | None:
+        """Return the refusal unless the session holds the lock under this token."""
+        if session.owned.get((KIND, name, "")) == token:
+            return None
+        lock = self.by_name.get(name)
+        if lock is None or not lock.holders or token in lock.holders:
+            return NotHolder(name, session.id)
+        return StaleToken(name, token, newest(lock))
+
+    def release(self, name: str, token: int, session: Session) -> None:
+        """Release a grant at the request of its session."""
+        session.remove_grant((KIND, name, ""))
+        self.take(name, token, session, "released")
+        self._core.events.append(Event("released", KIND, name, session.id, token))
 
     def take(self, name: str, token: int, session: Session, why: GrantEnd) -> None:
         """Remove a grant, and the lock if it has no other holders and no waiters."""

@@ -1,1 +1,1 @@
-"""Tasks: `tasks.py` executes commands, `runs.py` and `slots.py` change runs and schedules."""
+"""Tasks: `tasks.py` executes commands, `store.py`, `runs.py` and `slots.py` change the state."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from coterie.api.failures import LastError
 from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
@@ -22,9 +22,7 @@ from coterie.machine.primitives.tasks.pools import (
     WorkerQueueEntry,
 )
 from coterie.machine.primitives.tasks.stopping import PendingStop
-
-if TYPE_CHECKING:
-    from coterie.machine.primitives.tasks.tasks import Tasks
+from coterie.machine.primitives.tasks.store import TaskStore
 
 
 class _PoolRecord(Record):
@@ -130,9 +128,9 @@ _STOP = Layout(_StopRecord, PendingStop)
 _ENTRY = Layout(_EntryRecord, WorkerQueueEntry, derived=("only", "parked"))
 
 
-def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
+def tables(store: TaskStore, core: Core) -> tuple[Table, ...]:
     """Return the tables of tasks in a snapshot."""
-    rows = _Rows(tasks, core)
+    rows = _Rows(store, core)
     return (
         Table("pools", _PoolRecord, rows.dump_pools, rows.load_pools),
         Table("pool workers", _WorkerRecord, rows.dump_workers, rows.load_workers),
@@ -145,9 +143,9 @@ def tables(tasks: Tasks, core: Core) -> tuple[Table, ...]:
 
 
 class _Rows:
-    def __init__(self, tasks: Tasks, core: Core) -> None:
-        self._tasks = tasks
-        self._pools = tasks.pools
+    def __init__(self, store: TaskStore, core: Core) -> None:
+        self._store = store
+        self._pools = store.pools
         self._core = core
 
     def dump_pools(self) -> WeightedRows:
@@ -174,7 +172,7 @@ class _Rows:
             worker = _WORKER.load(record, only=None)
             pool.workers[record.session] = worker
             pool.set_only(worker, record.only)
-            self._tasks.workers += 1
+            self._store.workers += 1
 
     def dump_tasks(self) -> WeightedRows:
         for pool in self._pools.values():
@@ -189,7 +187,7 @@ class _Rows:
         for record in in_order(records, "tasks", "pool", "id"):
             pool = self._pools[record.pool]
             pool.tasks[record.id] = _TASK.load(record, pool=pool)
-            self._tasks.tasks += 1
+            self._store.tasks += 1
         for pool in self._pools.values():
             # At once: a million of them one by one take seconds.
             pool.ids.update(pool.tasks)
@@ -220,8 +218,8 @@ class _Rows:
                     record.after_ms < record.slot_ms <= record.due_ms,
                     "a slot is not after the last one",
                 )
-                self._tasks.slots.arm(task, timing, record.slot_ms, record.due_ms)
-            self._tasks.slots.restore(task)
+                self._store.slots.arm(task, timing, record.slot_ms, record.due_ms)
+            self._store.slots.restore(task)
 
     def dump_runs(self) -> WeightedRows:
         for pool in self._pools.values():
@@ -239,7 +237,7 @@ class _Rows:
             pool.runs[run.number] = run
             must(not run.failures > run.attempts, "more attempts failed than there were")
             pool.counts[run.state] += 1
-            self._tasks.runs.failed += run.state == FAILED
+            self._store.runs.failed += run.state == FAILED
             must(
                 (run.state == HELD) == (record.session is not None),
                 "a run that is not held has a session, or a held one has none",
@@ -269,11 +267,11 @@ class _Rows:
                 _check(task)
 
     def dump_stops(self) -> WeightedRows:
-        for stop in self._tasks.runs.stopping:
+        for stop in self._store.runs.stopping:
             yield 1, _STOP.dump(stop)
 
     def load_stops(self, records: Iterable[_StopRecord], restoring: Restoring) -> None:
-        stopping = self._tasks.runs.stopping
+        stopping = self._store.runs.stopping
         for record in records:
             restoring.token(record.token)
             stop = _STOP.load(record)

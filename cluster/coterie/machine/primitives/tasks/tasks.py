@@ -14,22 +14,24 @@ Source: go-session-lock (its `get_work`); Gray & Cheriton (leases).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-
-from sortedcontainers import SortedDict, SortedList
+from collections.abc import Iterator
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED, Failure
-from coterie.api.schema.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.schema.base import (
+    SESSION_OBJECTS,
+    NotHolder,
+    Outcome,
+    QueueFull,
+    Refusal,
+    StaleToken,
+)
 from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
     FAILED,
-    FREE,
-    HELD,
     FinishTasks,
     LeavePool,
-    NewTask,
     PauseTask,
     PoolLeft,
     PoolNotFound,
@@ -64,7 +66,7 @@ from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.names import with_prefix
-from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive, target_in
+from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.tasks.pools import (
@@ -76,32 +78,25 @@ from coterie.machine.primitives.tasks.pools import (
     WorkerQueueEntry,
 )
 from coterie.machine.primitives.tasks.records import tables
-from coterie.machine.primitives.tasks.runs import Runs
-from coterie.machine.primitives.tasks.slots import Slots
-from coterie.machine.primitives.tasks.stopping import PendingStop, token_of
+from coterie.machine.primitives.tasks.stopping import token_of
+from coterie.machine.primitives.tasks.store import TaskStore
 from coterie.machine.primitives.tasks.views import summary_of, view_of_pool, view_of_task
 
 
-class Tasks(Primitive):
-    """All pools.
+class Tasks(WallTimePrimitive):
+    """The commands about pools, tasks and workers.
 
     Attributes:
-        pools: by name, sorted.
-        tasks: number of tasks in all pools.
-        workers: number of workers in all pools; a session counts once for each pool.
-        slots: schedules.
+        store: the state; read-only for other modules. `pools`, `runs` and `slots` are its parts.
     """
 
     kind = KIND
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.pools: dict[str, Pool] = SortedDict()
+        self.store = store = TaskStore(core)
+        self.pools, self.runs, self.slots = store.pools, store.runs, store.slots
         self.names = self.pools
-        self.tasks = 0
-        self.workers = 0
-        self.runs = Runs(core)
-        self.slots = Slots(core, self.runs)
         self.handlers = {
             PutTasks: self.put,
             RemoveTask: self.remove,
@@ -120,42 +115,34 @@ class Tasks(Primitive):
         }
         target = target_in(KIND, "pool")
         self.checks = {
-            PutTasks: Check(target, self._would_refuse_to_put),
-            FinishTasks: Check(target, self._would_refuse_each),
-            ReleaseTasks: Check(target, self._would_refuse_each),
+            PutTasks: Check(target, self._refuse_put),
+            FinishTasks: Check(target, self._refuse_each),
+            ReleaseTasks: Check(target, self._refuse_each),
         }
-        self.tables = tables(self, core)
+        self.tables = tables(store, core)
 
     # Commands that change tasks.
 
     def put(self, command: PutTasks, _: RequestId) -> TasksPut | Refusal:
         """Add and update tasks; with `replace`, remove the others. All or nothing."""
+        if (refusal := self._refuse_put(command)) is not None:
+            return refusal
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
-        if (refusal := self._check_limits(pool, command, named)) is not None:
-            return refusal
         if pool is None:
             pool = self.pools[command.pool] = Pool(command.pool)
         if command.cap is not None:
             pool.cap = command.cap
         if command.give_back is not None:
             pool.give_back = command.give_back
-        removed = self._keep_only(pool, named) if command.replace else 0
+        removed = self.store.keep_only(pool, named) if command.replace else 0
         fresh = [new for new in named.values() if new.id not in pool.tasks]
-        pool.ids.update(new.id for new in fresh)
         updated = 0
         for new in named.values():
             known = pool.tasks.get(new.id)
             if known is not None:
-                updated += self._update(known, new)
-        for new in fresh:
-            task = pool.tasks[new.id] = Task(pool, new.id, new.data, new.is_text)
-            task.max_failures = new.max_failures
-            if new.schedule is None:
-                self.runs.add(task, None)
-            else:
-                self.slots.schedule(task, new.schedule, bool(new.paused))
-        self.tasks += len(fresh)
+                updated += self.store.update(known, new)
+        self.store.add(pool, fresh)
         total = len(pool.tasks)
         if fresh or updated or removed:
             counts = (("added", len(fresh)), ("updated", updated), ("removed", removed))
@@ -169,7 +156,7 @@ class Tasks(Primitive):
         if isinstance(task, Refusal):
             return task
         holders = tuple(run.session for run in task.runs if run.session is not None)
-        self._remove(task)
+        self.store.remove(task)
         self._core.events.append(Event("removed", KIND, command.pool, more=(("task", task.id),)))
         return TaskRemoved(command.pool, task.id, holders)
 
@@ -182,12 +169,7 @@ class Tasks(Primitive):
         for entry in [entry for _, entry in pool.queue]:
             pool.exit(entry)
             core.grant(entry, PoolNotFound(name))
-        removed = self._keep_only(pool, {})
-        for worker in pool.workers.values():
-            session = core.holder(worker.session)
-            session.remove_grant((KIND, name, ""))
-        self.workers -= len(pool.workers)
-        del self.pools[name]
+        removed = self.store.remove_pool(pool)
         core.events.append(Event("removed", KIND, name, more=(("tasks", removed),)))
         return PoolRemoved(name, removed)
 
@@ -209,7 +191,7 @@ class Tasks(Primitive):
         stops = self.runs.stopping.of(command.pool, session.id)
         if pool is None:
             # This also implies that the session holds no task of the pool.
-            given_back = self._stop(stops, command.confirm)
+            given_back = self.store.stop(stops, command.confirm)
             if not stops or not command.confirm:
                 return PoolNotFound(command.pool)
             session.renew(core.now_ms)
@@ -224,13 +206,13 @@ class Tasks(Primitive):
             return QueueFull("parked requests", limits.PARKED_MAX)
         more = (worker is None) + (parks and entry is None)
         if more and session.size + more > limits.OWNED_PER_SESSION_MAX:
-            return QueueFull("things of a session", limits.OWNED_PER_SESSION_MAX)
+            return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         if worker is None and len(pool.workers) >= limits.WORKERS_PER_POOL_MAX:
             return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
         if not pool.may_name(worker, only):
             return QueueFull("tasks named by workers of a pool", limits.TASKS_NAMED_PER_POOL_MAX)
         if worker is None:
-            worker = self._join(pool, session)
+            worker = self.store.join(pool, session)
         if entry is None:
             pool.set_only(worker, only)
             worker.limit = command.limit
@@ -241,7 +223,7 @@ class Tasks(Primitive):
                 entry = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
                 pool.enter(entry)
             return core.park(entry, command.wait_ms)
-        given_back = self._stop(stops, command.confirm)
+        given_back = self.store.stop(stops, command.confirm)
         if pool.give_back:
             given_back += self._take_surplus(pool, worker, command.confirm)
         room = limits.OWNED_PER_SESSION_MAX - session.size
@@ -258,11 +240,11 @@ class Tasks(Primitive):
         finished: list[str] = []
         refused: list[RefusedTask] = []
         for id, token in command.tasks:
-            self._has_stopped(command.pool, command.session, token)
+            self.store.has_stopped(command.pool, command.session, token)
             run = _find(found, id, command.session, token)
             if isinstance(run, Run):
                 finished.append(id)
-                self._finish(run, command.session is not None)
+                self.store.finish(run, command.session is not None)
             else:
                 refused.append(RefusedTask(id, *run))
         return TasksFinished(command.pool, tuple(finished), tuple(refused))
@@ -277,7 +259,7 @@ class Tasks(Primitive):
         released: list[str] = []
         refused: list[RefusedTask] = []
         for id, token in command.tasks:
-            if self._has_stopped(command.pool, session.id, token):
+            if self.store.has_stopped(command.pool, session.id, token):
                 released.append(id)
                 continue
             run = _find(found, id, session.id, token)
@@ -294,7 +276,7 @@ class Tasks(Primitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        self._stop(self.runs.stopping.of(name, session.id), False)
+        self.store.stop(self.runs.stopping.of(name, session.id), False)
         pool = self.pools.get(name)
         if pool is None:
             return PoolNotFound(name)
@@ -309,7 +291,7 @@ class Tasks(Primitive):
         for run in freed:
             self.runs.free(run, "released")
         session.remove_grant((KIND, name, ""))
-        self._leave(pool, worker)
+        self.store.leave(pool, worker)
         return PoolLeft(name, len(freed))
 
     # Commands about schedules.
@@ -355,10 +337,16 @@ class Tasks(Primitive):
 
     # The interface of primitives.
 
+    def is_ahead_of(self, wall_ms: int) -> bool:
+        return self.slots.is_ahead_of(wall_ms)
+
+    def process_wall_time(self) -> None:
+        self.slots.follow_clock()
+
     def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release an object of an ended session: its membership, a run, or a task that it had to stop."""
         if (stopped := token_of(owned_key)) is not None:
-            self._has_stopped(owned_key[1], session.id, stopped)
+            self.store.has_stopped(owned_key[1], session.id, stopped)
             return
         pool = self.pools[owned_key[1]]
         if owned_key[2]:
@@ -368,7 +356,7 @@ class Tasks(Primitive):
                 failure = Failure(SESSION_EXPIRED, f"session {session.id} expired")
             self.runs.lose(run, session, token, failure)
         else:
-            self._leave(pool, pool.workers[session.id])
+            self.store.leave(pool, pool.workers[session.id])
 
     def revocable(self, name: str) -> Iterator[Grant]:
         """Iterate over the runs that are held, in order of grant."""
@@ -482,10 +470,9 @@ class Tasks(Primitive):
             return PoolNotFound(command.pool)
         return pool
 
-    def _check_limits(
-        self, pool: Pool | None, command: PutTasks, named: Mapping[str, NewTask]
-    ) -> QueueFull | None:
+    def _refuse_put(self, command: PutTasks) -> QueueFull | None:
         """Return the limit that these tasks would exceed, or None."""
+        pool, named = self.pools.get(command.pool), {new.id for new in command.tasks}
         headroom = self._core.headroom
         if pool is None:
             refusal = self._core.full("pools", limits.POOLS_MAX, command.pool)
@@ -499,15 +486,11 @@ class Tasks(Primitive):
         removed = known - kept if command.replace else 0
         if fresh and known - removed + fresh + headroom - 1 > limits.TASKS_PER_POOL_MAX:
             return QueueFull("tasks of a pool", limits.TASKS_PER_POOL_MAX)
-        if fresh and self.tasks - removed + fresh * headroom > limits.TASKS_MAX:
+        if fresh and self.store.tasks - removed + fresh * headroom > limits.TASKS_MAX:
             return QueueFull("tasks", limits.TASKS_MAX)
         return None
 
-    def _would_refuse_to_put(self, command: PutTasks) -> Refusal | None:
-        named = {new.id: new for new in command.tasks}
-        return self._check_limits(self.pools.get(command.pool), command, named)
-
-    def _would_refuse_each(self, command: FinishTasks | ReleaseTasks) -> Refusal | None:
+    def _refuse_each(self, command: FinishTasks | ReleaseTasks) -> Refusal | None:
         """Return why an atomic batch refuses the command. Outside of one, tasks are refused one by one."""
         pool, session = self._each(command), command.session
         if isinstance(pool, Refusal):
@@ -532,50 +515,6 @@ class Tasks(Primitive):
                 return StaleToken(id, token, newest, KIND)
             return NotHolder(id, session or "", KIND)
         return None
-
-    def _update(self, task: Task, new: NewTask) -> bool:
-        """Update a task. Return False if nothing has changed."""
-        timing = task.timing
-        is_new = task.data != new.data or (new.data is not None and task.is_text != new.is_text)
-        retried = (FAILED, DELAYED) if is_new else (FAILED,)
-        for run in task.runs if is_new else ():
-            if run.state == HELD:
-                task.is_renewed = True
-            else:
-                run.attempts = run.failures = 0
-        is_new = is_new or task.max_failures != new.max_failures
-        task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
-        is_new = self.runs.retry(task, *retried) or is_new
-        if new.schedule is None:
-            if timing is None:
-                return is_new
-            self.slots.unschedule(task)
-            if not task.runs:
-                self.runs.add(task, None)
-            return True
-        if timing is None:
-            # Runs that are held go on. The others are replaced by the next slot.
-            for run in [run for run in task.runs if run.session is None]:
-                self.runs.end(run, "finished")
-            self.slots.schedule(task, new.schedule, bool(new.paused))
-            return True
-        if timing.schedule != new.schedule:
-            paused = timing.paused if new.paused is None else new.paused
-            self.slots.schedule(task, new.schedule, paused)
-            return True
-        if new.paused is not None and new.paused != timing.paused:
-            self.slots.pause(task, new.paused)
-            return True
-        return is_new
-
-    def _join(self, pool: Pool, session: Session) -> PoolWorker:
-        core = self._core
-        token = core.tokens.next()
-        worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
-        self.workers += 1
-        session.add_grant((KIND, pool.name, ""), token)
-        core.events.append(Event("joined", KIND, pool.name, session.id, token))
-        return worker
 
     def _give(
         self,
@@ -610,79 +549,6 @@ class Tasks(Primitive):
             for run in surplus:
                 self.runs.free(run, "given back")
         return given_back
-
-    def _stop(self, stops: Sequence[PendingStop], confirms: bool) -> tuple[TaskToken, ...]:
-        """Return the removed tasks that a session must stop."""
-        if not confirms:
-            for stop in stops:
-                self._has_stopped(stop.pool, stop.session, stop.token)
-        return tuple([TaskToken(stop.id, stop.token) for stop in stops])
-
-    def _has_stopped(self, pool_name: str, session_id: str | None, token: int | None) -> bool:
-        """Note that a session has stopped a removed task. Return False if it did not have to."""
-        stop = self.runs.stopping.pop(pool_name, session_id, token)
-        if stop is None:
-            return False
-        session = self._core.sessions.owner(stop.session)
-        if session is not None:
-            session.remove_grant(stop.owned_key)
-        pool = self.pools.get(pool_name)
-        task = None if pool is None else pool.tasks.get(stop.id)
-        if task is not None:
-            self.runs.unblock(task)
-        return True
-
-    def _leave(self, pool: Pool, worker: PoolWorker) -> None:
-        """Remove a worker that holds nothing from a pool."""
-        pool.set_only(worker, None)
-        del pool.workers[worker.session]
-        self.workers -= 1
-        self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
-
-    def _finish(self, run: Run, is_by_holder: bool) -> None:
-        task = run.task
-        self.runs.end(run, "finished")
-        if not task.runs:
-            if task.timing is not None:
-                self.slots.ended(task)
-            elif task.is_renewed and is_by_holder:
-                self.runs.add(task, None)
-            else:
-                self._remove(task)
-
-    def _keep_only(self, pool: Pool, ids: Mapping[str, NewTask]) -> int:
-        """Remove all other tasks of a pool, and return their number.
-
-        The tables are built again from the remaining tasks, which is much faster than removing many.
-        """
-        before = pool.tasks
-        kept, busy, scheduled = {}, [], []
-        for id, task in before.items():
-            if id in ids:
-                kept[id] = task
-                continue
-            if task.timing is not None:
-                scheduled.append(task)
-            if len(task.runs) == 1 and task.runs[0].state == FREE:
-                del pool.runs[task.runs.pop().number]
-            elif task.runs:
-                busy.append(id)
-        for id in sorted(busy):
-            self.runs.revoke(before[id])
-        self.slots.remove(scheduled)
-        pool.tasks, pool.ids = kept, SortedList(kept)
-        pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
-        pool.counts[FREE] = len(pool.free)
-        self.tasks -= len(before) - len(kept)
-        return len(before) - len(kept)
-
-    def _remove(self, task: Task) -> None:
-        self.runs.revoke(task)
-        if task.timing is not None:
-            self.slots.unschedule(task)
-        del task.pool.tasks[task.id]
-        task.pool.ids.remove(task.id)
-        self.tasks -= 1
 
 
 def _find(

@@ -1,0 +1,180 @@
+"""All pools, and the changes of their tasks and workers. `tasks.py` checks whether they are allowed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from sortedcontainers import SortedDict, SortedList
+
+from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, NewTask, TaskToken
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.tasks.pools import KIND, Pool, PoolWorker, Run, Task
+from coterie.machine.primitives.tasks.runs import Runs
+from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.stopping import PendingStop
+
+
+class TaskStore:
+    """All pools.
+
+    Attributes:
+        pools: by name, sorted.
+        tasks: number of tasks in all pools.
+        workers: number of workers in all pools; a session counts once for each pool.
+        slots: schedules.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.pools: dict[str, Pool] = SortedDict()
+        self.tasks = 0
+        self.workers = 0
+        self.runs = Runs(core)
+        self.slots = Slots(core, self.runs)
+
+    def remove_pool(self, pool: Pool) -> int:
+        """Remove a pool without waiters, and return the number of its tasks."""
+        removed = self.keep_only(pool, {})
+        for worker in pool.workers.values():
+            self._core.holder(worker.session).remove_grant((KIND, pool.name, ""))
+        self.workers -= len(pool.workers)
+        del self.pools[pool.name]
+        return removed
+
+    # Tasks.
+
+    def add(self, pool: Pool, tasks: Sequence[NewTask]) -> None:
+        """Add tasks that the pool does not have."""
+        pool.ids.update(new.id for new in tasks)
+        for new in tasks:
+            task = pool.tasks[new.id] = Task(pool, new.id, new.data, new.is_text)
+            task.max_failures = new.max_failures
+            if new.schedule is None:
+                self.runs.add(task, None)
+            else:
+                self.slots.schedule(task, new.schedule, bool(new.paused))
+        self.tasks += len(tasks)
+
+    def update(self, task: Task, new: NewTask) -> bool:
+        """Update a task. Return False if nothing has changed."""
+        timing = task.timing
+        is_new = task.data != new.data or (new.data is not None and task.is_text != new.is_text)
+        retried = (FAILED, DELAYED) if is_new else (FAILED,)
+        for run in task.runs if is_new else ():
+            if run.state == HELD:
+                task.is_renewed = True
+            else:
+                run.attempts = run.failures = 0
+        is_new = is_new or task.max_failures != new.max_failures
+        task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
+        is_new = self.runs.retry(task, *retried) or is_new
+        if new.schedule is None:
+            if timing is None:
+                return is_new
+            self.slots.unschedule(task)
+            if not task.runs:
+                self.runs.add(task, None)
+            return True
+        if timing is None:
+            # Runs that are held go on. The others are replaced by the next slot.
+            for run in [run for run in task.runs if run.session is None]:
+                self.runs.end(run, "finished")
+            self.slots.schedule(task, new.schedule, bool(new.paused))
+            return True
+        if timing.schedule != new.schedule:
+            paused = timing.paused if new.paused is None else new.paused
+            self.slots.schedule(task, new.schedule, paused)
+            return True
+        if new.paused is not None and new.paused != timing.paused:
+            self.slots.pause(task, new.paused)
+            return True
+        return is_new
+
+    def finish(self, run: Run, is_by_holder: bool) -> None:
+        """End a run, and remove its task if it has nothing more to do."""
+        task = run.task
+        self.runs.end(run, "finished")
+        if not task.runs:
+            if task.timing is not None:
+                self.slots.ended(task)
+            elif task.is_renewed and is_by_holder:
+                self.runs.add(task, None)
+            else:
+                self.remove(task)
+
+    def keep_only(self, pool: Pool, ids: Mapping[str, NewTask]) -> int:
+        """Remove all other tasks of a pool, and return their number.
+
+        The tables are built again from the remaining tasks, which is much faster than removing many.
+        """
+        before = pool.tasks
+        kept, busy, scheduled = {}, [], []
+        for id, task in before.items():
+            if id in ids:
+                kept[id] = task
+                continue
+            if task.timing is not None:
+                scheduled.append(task)
+            if len(task.runs) == 1 and task.runs[0].state == FREE:
+                del pool.runs[task.runs.pop().number]
+            elif task.runs:
+                busy.append(id)
+        for id in sorted(busy):
+            self.runs.revoke(before[id])
+        self.slots.remove(scheduled)
+        pool.tasks, pool.ids = kept, SortedList(kept)
+        pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
+        pool.counts[FREE] = len(pool.free)
+        self.tasks -= len(before) - len(kept)
+        return len(before) - len(kept)
+
+    def remove(self, task: Task) -> None:
+        """Remove a task. Its holders must stop it."""
+        self.runs.revoke(task)
+        if task.timing is not None:
+            self.slots.unschedule(task)
+        del task.pool.tasks[task.id]
+        task.pool.ids.remove(task.id)
+        self.tasks -= 1
+
+    # Workers.
+
+    def join(self, pool: Pool, session: Session) -> PoolWorker:
+        """Add a worker to a pool."""
+        core = self._core
+        token = core.tokens.next()
+        worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
+        self.workers += 1
+        session.add_grant((KIND, pool.name, ""), token)
+        core.events.append(Event("joined", KIND, pool.name, session.id, token))
+        return worker
+
+    def leave(self, pool: Pool, worker: PoolWorker) -> None:
+        """Remove a worker that holds nothing from a pool."""
+        pool.set_only(worker, None)
+        del pool.workers[worker.session]
+        self.workers -= 1
+        self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
+
+    def stop(self, stops: Sequence[PendingStop], confirms: bool) -> tuple[TaskToken, ...]:
+        """Return the removed tasks that a session must stop."""
+        if not confirms:
+            for stop in stops:
+                self.has_stopped(stop.pool, stop.session, stop.token)
+        return tuple([TaskToken(stop.id, stop.token) for stop in stops])
+
+    def has_stopped(self, pool_name: str, session_id: str | None, token: int | None) -> bool:
+        """Note that a session has stopped a removed task. Return False if it did not have to."""
+        stop = self.runs.stopping.pop(pool_name, session_id, token)
+        if stop is None:
+            return False
+        session = self._core.sessions.owner(stop.session)
+        if session is not None:
+            session.remove_grant(stop.owned_key)
+        pool = self.pools.get(pool_name)
+        task = None if pool is None else pool.tasks.get(stop.id)
+        if task is not None:
+            self.runs.unblock(task)
+        return True
