@@ -34,7 +34,7 @@ from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import available_bytes, used_bytes
-from coterie.node import storage
+from coterie.node.capacity import measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
 from coterie.node.settings import NodeSettings
@@ -150,7 +150,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         on_fatal=_die,
         rng=random.Random(secrets.randbits(64)),
         memory=lambda size: used_bytes(size) / memory_max,
-        storage=lambda engine: storage.measure(engine, config.data),
+        storage=lambda engine: measure_storage(engine, config.data),
         ssl_server=None if peers is None else peers.server,
         ssl_client=None if peers is None else peers.client,
     )
@@ -228,11 +228,11 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         )
 
         def collect_old() -> None:
-            if not driver.node.has_two_states:
+            if not (engine.is_decoding or driver.node.replica.has_replaced_state):
                 collector.collect_old(driver.node.machine.counts().objects)
 
         def note_expired() -> None:
-            driver.node.expired_certificates = tuple(
+            driver.node.health.expired_certificates = tuple(
                 each.expiring
                 for each in certificates.values()
                 if each.expires_s <= wall_ms() / 1_000

@@ -85,7 +85,7 @@ class TestWallClock:
         """Create a clock at 100 s, with peers whose clocks differ by these values."""
         wall = WallClock(lambda: 100_000, lambda: 7.0, peers)
         for number, skew_ms in enumerate(skews_ms):
-            wall.hear(f"n{number}", 100_000 + skew_ms)
+            wall.note(f"n{number}", 100_000 + skew_ms)
         return wall
 
     @pytest.mark.parametrize(
@@ -114,17 +114,17 @@ class TestWallClock:
     def test_nodes_of_an_older_version_report_no_wall_time(self) -> None:
         """Even if most nodes report nothing, the wall clock is not 1970."""
         wall = self.seen(2)
-        wall.hear("n0", 0)
-        wall.hear("n1", 0)
+        wall.note("n0", 0)
+        wall.note("n1", 0)
         assert (wall.now_ms(), wall.skews_ms()) == (100_000, {})
 
     def test_a_delayed_message_does_not_indicate_a_late_clock(self) -> None:
         """The earliest of the last reports counts; after some time, a clock may be set back."""
         wall = self.seen(1, 0)
-        wall.hear("n0", 100_000 - 5_000)
+        wall.note("n0", 100_000 - 5_000)
         assert wall.skews_ms() == {"n0": 0}
         for _ in range(8):
-            wall.hear("n0", 100_000 - 5_000)
+            wall.note("n0", 100_000 - 5_000)
         assert wall.skews_ms() == {"n0": -5_000}
         wall.forget("n0")
         assert wall.skews_ms() == {}

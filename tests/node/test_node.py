@@ -508,20 +508,20 @@ def test_without_a_leader_a_sent_request_has_an_unknown_outcome(make: Make) -> N
         assert not ask.error.definite
 
 
-def test_a_patient_request_waits_for_a_leader_as_long_as_it_may(make: Make) -> None:
+def test_a_request_can_wait_for_a_leader_until_its_timeout(make: Make) -> None:
     """Until its own deadline, whether a former leader may have received it or not; then it is
     executed once.
     """
     nodes = make()
     nodes.elect("a")
     nodes.drop(carries(AppendResponse))
-    sent = nodes.submit("b", OpenSession("x", 60_000), timeout_ms=60_000, patient=True)
+    sent = nodes.submit("b", OpenSession("x", 60_000), timeout_ms=60_000, waits_for_leader=True)
     nodes.run(0.02)
     for name in nodes.names:
         nodes.isolate(name)
     nodes.until(lambda: all(nodes[name].engine.leader is None for name in "abc"))
-    kept = nodes.submit("b", OpenSession("y", 60_000), timeout_ms=60_000, patient=True)
-    late = nodes.submit("b", OpenSession("z", 60_000), timeout_ms=5_000, patient=True)
+    kept = nodes.submit("b", OpenSession("y", 60_000), timeout_ms=60_000, waits_for_leader=True)
+    late = nodes.submit("b", OpenSession("z", 60_000), timeout_ms=5_000, waits_for_leader=True)
     nodes.run(10.0)
     assert late.error is not None and late.error.definite
     assert not sent.is_over and not kept.is_over
@@ -1323,7 +1323,7 @@ def test_only_working_voters_count_for_the_tolerated_failures(make: Make) -> Non
 def test_a_node_reports_the_expired_certificates_of_its_peers(make: Make) -> None:
     nodes = make()
     nodes.elect("a")
-    nodes["c"].expired_certificates = ("tls_cert",)
+    nodes["c"].health.expired_certificates = ("tls_cert",)
     nodes.run(0.6)
     for name in "ac":
         found = [node.expired_certificates for node in nodes[name].status().nodes]
@@ -1462,7 +1462,11 @@ def test_a_node_that_waits_for_its_disk_neither_leads_nor_serves(make: Make) -> 
     nodes.run(0.1)
     leader, follower = nodes["a"], nodes["b"]
     nodes.steps += 250
-    assert (leader.status().role, leader.status().ready, leader.stale_ms()) == ("leader", True, 0)
+    assert (leader.status().role, leader.status().ready, leader.status().stale_ms) == (
+        "leader",
+        True,
+        0,
+    )
     nodes.steps += 250
     for node in (leader, follower):
         status = node.status()

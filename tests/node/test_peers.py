@@ -21,12 +21,12 @@ def test_a_peer_is_reachable_while_it_is_connected_and_sends_messages() -> None:
     peers = Peers(["b"], fresh_for=1.0)
     assert (seen(peers, 0.0).state, seen(peers, 0.0).last_heard_ms) == ("unreachable", None)
     peers.connect("b")
-    peers.hear("b", 4.0)
+    peers.note_frame("b", 4.0)
     peers.note("b", word(), 0.0)
     now = seen(peers, 4.5)
     assert (now.state, now.applied, now.lag, now.last_heard_ms) == ("follower", 5, 4, 500)
     assert seen(peers, 5.0).state == "unreachable"
-    peers.hear("b", 5.0)
+    peers.note_frame("b", 5.0)
     peers.disconnect("b")
     assert (seen(peers, 5.0).state, peers.connected) == ("unreachable", [])
 
@@ -35,7 +35,7 @@ def test_the_leader_is_not_taken_from_the_status_of_a_peer() -> None:
     """A former leader may not know yet that it has been replaced."""
     peers = Peers(["b"], fresh_for=1.0)
     peers.connect("b")
-    peers.hear("b", 0.0)
+    peers.note_frame("b", 0.0)
     peers.note("b", word(role="leader"), 0.0)
     assert seen(peers, 0.0).state == "follower"
     assert seen(peers, 0.0, leader="b").state == "leader"
@@ -44,7 +44,7 @@ def test_the_leader_is_not_taken_from_the_status_of_a_peer() -> None:
 def test_only_members_are_reported() -> None:
     """Other nodes may connect, to be added."""
     peers = Peers(["b"], fresh_for=1.0)
-    peers.hear("x", 1.0)
+    peers.note_frame("x", 1.0)
     assert seen(peers, 1.0).id == "b"
     peers.follow(["x"])
     assert seen(peers, 1.0).id == "x"

@@ -14,7 +14,9 @@ def take(pending: Pending, *, parks_for: float = 0.0) -> int:
     """Add a request; return its number."""
     seq = pending.next_seq()
     request = ForwardedRequest(seq, b"body")
-    pending.add(PendingRequest(request, ignore, taken_at=1.0, deadline=10.0, parks_for=parks_for))
+    pending.add(
+        PendingRequest(request, ignore, accepted_at=1.0, deadline=10.0, parks_for=parks_for)
+    )
     return seq
 
 
@@ -22,32 +24,32 @@ def test_numbers_rise_from_one_and_are_never_used_again() -> None:
     """Whether the earlier requests are answered or not."""
     pending = Pending(limit=9)
     assert [take(pending) for _ in range(3)] == [1, 2, 3]
-    pending.settle(3)
+    pending.remove(3)
     assert take(pending) == 4
 
 
-def test_a_request_is_settled_once() -> None:
+def test_a_request_is_removed_once() -> None:
     """A second reply has no request."""
     pending = Pending(limit=9)
     seq = take(pending)
-    settled = pending.settle(seq)
-    assert settled is not None and settled.request.seq == seq
-    assert pending.settle(seq) is None
+    removed = pending.remove(seq)
+    assert removed is not None and removed.encoded.seq == seq
+    assert pending.remove(seq) is None
     assert pending.get(seq) is None
     assert len(pending) == 0
 
 
-def test_the_acknowledgement_stops_at_the_oldest_unsettled_request() -> None:
+def test_the_acknowledgement_stops_at_the_oldest_unanswered_request() -> None:
     """No request below it will be sent again."""
     pending = Pending(limit=9)
     assert pending.ack == 1
     first, second, third = (take(pending) for _ in range(3))
     assert pending.ack == first
-    pending.settle(second)
+    pending.remove(second)
     assert pending.ack == first
-    pending.settle(first)
+    pending.remove(first)
     assert pending.ack == third
-    pending.settle(third)
+    pending.remove(third)
     assert pending.ack == third + 1
     assert take(pending) == pending.ack
 
@@ -57,9 +59,9 @@ def test_the_acknowledgement_passes_over_parked_requests() -> None:
     pending = Pending(limit=9)
     first, second, third = take(pending), take(pending), take(pending)
     pending.park(first)
-    pending.settle(second)
+    pending.remove(second)
     assert pending.ack == third
-    pending.settle(first)
+    pending.remove(first)
     assert pending.ack == third
 
 
@@ -68,9 +70,9 @@ def test_a_parked_request_waits_longer_and_only_once_more() -> None:
     pending = Pending(limit=9)
     seq = take(pending, parks_for=30.0)
     for _ in range(3):
-        waiting = pending.park(seq)
-        assert waiting is not None
-        assert (waiting.is_parked, waiting.deadline) == (True, 40.0)
+        request = pending.park(seq)
+        assert request is not None
+        assert (request.is_parked, request.deadline) == (True, 40.0)
     assert pending.parked == 1
     assert pending.park(99) is None
 
@@ -86,9 +88,9 @@ def test_parked_requests_do_not_count_against_the_limit() -> None:
     assert (pending.is_full, pending.parked, len(pending)) == (False, 1, 2)
     take(pending)
     assert pending.is_full
-    pending.settle(first)
+    pending.remove(first)
     assert (pending.is_full, pending.parked) == (True, 0)
-    pending.settle(second)
+    pending.remove(second)
     assert not pending.is_full
 
 
@@ -97,11 +99,11 @@ def test_internal_commands_take_no_room_from_clients() -> None:
     pending = Pending(limit=1)
     seq = pending.next_seq()
     request = ForwardedRequest(seq, b"body", internal=True)
-    pending.add(PendingRequest(request, ignore, taken_at=1.0, deadline=10.0, parks_for=0.0))
+    pending.add(PendingRequest(request, ignore, accepted_at=1.0, deadline=10.0, parks_for=0.0))
     assert (pending.internal, pending.is_full) == (1, False)
     take(pending)
     assert pending.is_full
-    pending.settle(seq)
+    pending.remove(seq)
     assert (pending.internal, pending.is_full) == (0, True)
 
 
@@ -113,7 +115,7 @@ def test_unresolved_requests_are_listed_in_order_without_parked_ones() -> None:
     walked = []
     for seq, _ in pending.unparked():
         walked.append(seq)
-        pending.settle(seq)
+        pending.remove(seq)
     assert walked == [seqs[0], seqs[2], seqs[3], seqs[4]]
     assert [seq for seq, _ in pending.items()] == [seqs[1]]
 
@@ -125,15 +127,15 @@ def test_sent_requests_are_counted_until_they_are_answered() -> None:
     pending = Pending(limit=9)
     numbers = [take(pending) for _ in range(3)]
     for seq in (*numbers, *numbers):
-        waiting = pending.get(seq)
-        assert waiting is not None
-        pending.hand_over(waiting, 2.0)
-    assert waiting.sent == 2
-    assert pending.in_hand_bytes == 3 * len(b"body")
-    pending.settle(numbers[0])
+        request = pending.get(seq)
+        assert request is not None
+        pending.mark_sent(request, 2.0)
+    assert request.attempts == 2
+    assert pending.sent_bytes == 3 * len(b"body")
+    pending.remove(numbers[0])
     pending.park(numbers[1])
-    assert pending.in_hand_bytes == len(b"body")
+    assert pending.sent_bytes == len(b"body")
     pending.mark_all_unsent()
-    assert pending.in_hand_bytes == 0
-    pending.settle(numbers[2])
-    assert pending.in_hand_bytes == 0
+    assert pending.sent_bytes == 0
+    pending.remove(numbers[2])
+    assert pending.sent_bytes == 0

@@ -529,6 +529,7 @@ class Group(Network):
             rng=random.Random(f"{self._seed} {name} {member.disk.life}"),
             settings=self.settings,
         )
+        engine.source = machine
         member.engine, member.dumper = engine, dumper
         for other in self.running:
             if other != name:

@@ -54,14 +54,19 @@ class NodeApi(Protocol):
         timeout_ms: int = 10_000,
         key: str | None = None,
         fingerprint: bytes | None = None,
-        patient: bool = False,
+        waits_for_leader: bool = False,
     ) -> int:
         """Submit a command; return a handle for `abandon`.
 
-        With `patient`, it waits for a leader until its timeout.
+        Args:
+            timeout_ms: time limit until the command is applied; a wait that the command requests is
+                added.
+            key, fingerprint: the client's Idempotency-Key and the digest of the request.
+            waits_for_leader: wait for a leader until the timeout; otherwise only for a few seconds.
 
         Raises:
-            Overloaded, ShuttingDown, Refused: the command was not accepted.
+            Overloaded, ShuttingDown, Refused: the command was not accepted, and certainly does not
+                happen.
         """
 
     def issue(self, command: Command, on_reply: OnReply = ..., /) -> None:

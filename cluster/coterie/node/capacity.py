@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import logging
+import shutil
 from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from coterie.api.schema.base import DATA_MEMORY_MAX, Command
 from coterie.errors import DiskFull, MemoryFull
+from coterie.replication.engine import Engine
 from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import Storage
 
@@ -58,11 +61,11 @@ class Capacity:
         if self._fullest.share <= command.memory_max:
             return
         share, node, resource = self._fullest
-        cure = "delete jobs or other objects, or give it"
+        hint = "delete jobs or other objects, or give it"
         if resource == "memory":
-            raise MemoryFull(f"node {node} uses {share:.0%} of its memory_max; {cure} more memory")
+            raise MemoryFull(f"node {node} uses {share:.0%} of its memory_max; {hint} more memory")
         raise DiskFull(
-            f"node {node} needs its free disk space for the log and the next snapshot; {cure} a "
+            f"node {node} needs its free disk space for the log and the next snapshot; {hint} a "
             "larger disk"
         )
 
@@ -97,3 +100,25 @@ class Capacity:
                 snapshot_bytes = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
                 needed = snapshot_bytes + self._log_bytes + JOURNAL_ROOM_BYTES
                 yield _Use(needed / max(disk.disk_free_bytes, 1), node, "disk")
+
+
+def measure_storage(engine: Engine, folder: Path) -> Storage | None:
+    """Return the sizes of the disk, the log and the newest snapshot; None if the system reports an error.
+
+    Args:
+        folder: the data folder of the node.
+    """
+    snapshot, file = engine.snapshots.latest, None
+    try:
+        disk = shutil.disk_usage(folder)
+        if snapshot is not None:
+            file = (folder / f"snapshot-{snapshot.index}-{snapshot.term}.snap").stat()
+    except OSError:
+        return None
+    return Storage(
+        disk_bytes=disk.used + disk.free,
+        disk_free_bytes=disk.free,
+        log_bytes=engine.journal.size_bytes,
+        snapshot_bytes=None if file is None else file.st_size,
+        snapshot_at_ms=None if file is None else int(file.st_mtime * 1_000),
+    )

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from coterie.host.clock import SKEW_MS_MAX
 
 # A slow network delays the reported time, so the earliest of the last reports is the best one.
-_LOOKS = 8
+_REPORTS_KEPT = 8
 
 # A follower extrapolates cluster time for this long after the last message from the leader.
 _GUESS_MS_MAX = 1_000
@@ -83,10 +83,12 @@ class WallClock:
         """Set the number of other nodes."""
         self._peers = peers
 
-    def hear(self, peer: str, peer_ms: int) -> None:
+    def note(self, peer: str, peer_ms: int) -> None:
         """Store the wall clock reported by a peer; 0 means that its version does not report it."""
         if peer_ms:
-            self._seen.setdefault(peer, deque(maxlen=_LOOKS)).append(peer_ms - self._steady_ms())
+            self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT)).append(
+                peer_ms - self._steady_ms()
+            )
             clocks = list(map(max, self._seen.values()))
             self._agreed_from, self._agreed_to = (
                 max(clocks) - SKEW_MS_MAX,

@@ -6,7 +6,16 @@ later positions.
 
 from __future__ import annotations
 
+import logging
 from collections import deque
+from collections.abc import Collection
+
+logger = logging.getLogger(__name__)
+
+DIVERGED = (
+    "the state of this node differs from that of most nodes: restart it; if it differs again, replace "
+    "the node"
+)
 
 EVERY = 256
 """A power of two: every node notes its digest at the multiples of this position."""
@@ -21,11 +30,13 @@ class Digests:
     Attributes:
         newest: position and digest that this node reports to the others.
         differing: peers whose digest differed at the last comparison.
+        is_diverged: at the last `judge`, most nodes had another digest.
     """
 
     def __init__(self) -> None:
         self.newest = (0, "")
         self.differing: set[str] = set()
+        self.is_diverged = False
         self._own: dict[int, str] = {}
         self._reports: dict[str, deque[tuple[int, str]]] = {}
 
@@ -45,6 +56,20 @@ class Digests:
         if (index, digest) not in reports:
             reports.append((index, digest))
             self._compare(peer, index, digest)
+
+    def judge(self, peers: Collection[str]) -> bool:
+        """Update `is_diverged`, given all other members; return whether it has changed."""
+        self.differing.intersection_update(peers)
+        if self.is_diverged == (2 * len(self.differing) > len(peers) + 1):
+            return False
+        self.is_diverged = not self.is_diverged
+        if self.is_diverged:
+            logger.critical(
+                "%s: other digests than on %s", DIVERGED, ", ".join(sorted(self.differing))
+            )
+        else:
+            logger.warning("the state of this node is equal to that of the other nodes again")
+        return True
 
     def _compare(self, peer: str, index: int, digest: str) -> None:
         own = self._own.get(index)

@@ -132,7 +132,7 @@ class Driver:
         node, deadline = self.node, self._loop.time() + timeout_s
         node.drain()
         end = min(deadline, self._loop.time() + _HANDOVER_S_MAX)
-        while node.engine.is_leader and node.has_other_voters and self._loop.time() < end:
+        while self._can_hand_over() and self._loop.time() < end:
             done = self._loop.create_future()
 
             def on_reply(
@@ -149,6 +149,10 @@ class Driver:
         # Polling costs nothing while the process runs normally.
         while node.in_progress and self._loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
+
+    def _can_hand_over(self) -> bool:
+        engine = self.node.engine
+        return engine.is_leader and engine.members is not None and len(engine.members.voters) > 1
 
     async def stop(self) -> None:
         """Stop the rounds and close the connections. Requests in progress get an indefinite error."""

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from coterie.errors import CoterieError, Refused, ShuttingDown
+from coterie.node.peers import Send
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.node.recovery import RestoreOptions, Upload, first_state
 from coterie.node.settings import NodeSettings
@@ -26,7 +27,7 @@ from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine, FirstState
 from coterie.storage.background import Background
 from coterie.storage.snapshots import SnapshotRefused
-from coterie.wire.frames import FoundingRequest, FoundingResponse, PeerMessage
+from coterie.wire.frames import FoundingRequest, FoundingResponse
 from coterie.wire.members import Member, Members
 
 logger = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ _PEERS_WAIT_S: Final = 3.0
 
 @dataclass(slots=True)
 class _Attempt:
-    """A request to found a cluster. All `responses` are to the question `id`, so they are recent."""
+    """A request to found a cluster. All `responses` are to the request `id`, so they are recent."""
 
     on_reply: OnReply
     restore: RestoreOptions | None
@@ -57,9 +58,8 @@ class Founding:
     """The state of this node until it belongs to a cluster. Times are monotonic seconds.
 
     Args:
-        send: sends a message to a peer.
         on_founded: called with the feature level that all founders read, unless the cluster is restored.
-        first_id: of questions; other starts of this node use other ones.
+        request_ids: yields ids that no other start of this node uses.
     """
 
     def __init__(
@@ -68,11 +68,11 @@ class Founding:
         *,
         engine: Engine,
         admission: Admission,
-        send: Callable[[str, PeerMessage], None],
+        send: Send,
         background: Background,
         wall_ms: Callable[[], int],
         on_founded: Callable[[int], None],
-        first_id: int,
+        request_ids: Iterator[int],
         now: float,
     ) -> None:
         self._settings = settings
@@ -83,7 +83,7 @@ class Founding:
         self._background = background
         self._wall_ms = wall_ms
         self._on_founded = on_founded
-        self._next_id = first_id
+        self._request_ids = request_ids
         self._listens_until = now + settings.listen_first
         self._contact = ""
         self._contact_has_log = False
@@ -149,13 +149,13 @@ class Founding:
             )
             self._fail(_refusal("peers_missing", detail))
         elif now >= attempt.ask_at:
-            attempt.id, self._next_id = self._next_id, self._next_id + 1
+            attempt.id = next(self._request_ids)
             attempt.ask_at, attempt.responses = now + _ASK_AGAIN_S, {}
             for peer in self._settings.peers:
                 self._send(peer, FoundingRequest(attempt.id, self._names))
 
     def on_request(self, peer: str, request: FoundingRequest, now: float) -> None:
-        """Tell a peer whether it may found a cluster with this node."""
+        """Respond whether a peer may found a cluster with this node."""
         node, error = self._settings.node, self._objection(now)
         if error is None and now < self._listens_until:
             return  # The peer asks again.

@@ -14,10 +14,14 @@ from typing import Any
 import msgspec
 
 from coterie.errors import CoterieError, NoLeader, NotSupported, Refused, Timeout
-from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
+from coterie.node.capacity import Capacity
+from coterie.node.peers import Peers, Send
+from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
+from coterie.node.replica import Replica
+from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission, Reason
 from coterie.replication.engine import Engine
-from coterie.wire.frames import MembersRequest, MembersResponse, PeerMessage
+from coterie.wire.frames import MembersRequest, MembersResponse
 from coterie.wire.members import FormerPlace, Member, Members
 
 REMOVED_MAX = 100
@@ -158,7 +162,7 @@ def _not_found(name: str, members: Members) -> Refused:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _Change:
     """A request of a user.
 
     Attributes:
@@ -189,49 +193,55 @@ class MembersAdmin:
     the change: another one is in progress, or leadership must move first.
 
     Args:
-        send: sends a message to a peer.
-        is_connected: whether there is a connection to a peer.
-        is_promotable: whether a learner has enough memory and disk space to become a voter.
-        replace_lost: replace a member that comes back with an empty data folder.
+        read: `NodeApi.read`.
+        request_ids: yields ids that no other start of this node uses.
     """
 
     def __init__(
         self,
-        engine: Engine,
+        settings: NodeSettings,
         *,
-        node: str,
-        send: Callable[[str, PeerMessage], None],
-        is_connected: Callable[[str], bool],
-        is_promotable: Callable[[str], bool],
+        engine: Engine,
         admission: Admission,
-        starts: Callable[[], Mapping[str, int]],
-        replace_lost: bool,
-        first_id: int,
+        replica: Replica,
+        peers: Peers,
+        capacity: Capacity,
+        send: Send,
+        read: Callable[..., None],
+        request_ids: Iterator[int],
     ) -> None:
+        self._settings = settings
+        self._node = settings.node
         self._engine = engine
-        self._node = node
-        self._send = send
-        self._is_connected = is_connected
-        self._is_promotable = is_promotable
         self._admission = admission
-        self._starts = starts
-        self._replace_lost = replace_lost
-        self._next_id = first_id
-        self._waiting: dict[int, _Waiting] = {}
+        self._replica = replica
+        self._peers = peers
+        self._capacity = capacity
+        self._send = send
+        self._read = read
+        self._request_ids = request_ids
+        self._changes: dict[int, _Change] = {}
 
     def request(
-        self, request: MembersRequest, on_reply: OnReply, deadline: float, no_leader_at: float
+        self, request: MembersRequest, on_reply: OnReply, now: float, timeout_ms: int
     ) -> None:
-        """Change the members; the reply comes when the change is committed.
+        """Change the members; the reply comes when the change is committed."""
 
-        Args:
-            no_leader_at: when to fail if there is no leader.
-        """
+        def on_changed(reply: Reply) -> None:
+            if isinstance(reply, RequestFailed):
+                on_reply(reply)
+            else:
+                # The caller expects that this node knows the change, unless it was removed.
+                self._read(lambda _: on_reply(reply), timeout_ms=1_000)
+
         members = self._engine.members
-        is_member = members is not None and request.name in members.nodes
-        waiting = _Waiting(request, on_reply, deadline, no_leader_at, is_member)
-        self._waiting[self._next_id] = waiting
-        self._next_id += 1
+        self._changes[next(self._request_ids)] = _Change(
+            request,
+            on_changed,
+            deadline=now + timeout_ms / 1000,
+            no_leader_at=now if members is None else now + self._settings.no_leader_after,
+            is_member=members is not None and request.name in members.nodes,
+        )
 
     def shown(self) -> dict[str, Member]:
         """Return the members as they are reported: the committed ones, and a new learner."""
@@ -255,70 +265,74 @@ class MembersAdmin:
     def step(self, now: float) -> None:
         """Ask the leader, and on the leader do the next step of earlier changes."""
         leader = self._engine.leader
-        for number, waiting in list(self._waiting.items()):
-            request = msgspec.structs.replace(waiting.request, id=number)
+        for number, pending in list(self._changes.items()):
+            request = msgspec.structs.replace(pending.request, id=number)
             is_own_removal = (request.action, request.name) == ("remove", self._node)
             if is_own_removal and self._admission.is_refused(Reason.REMOVED):
                 # The leader has closed the connection before it could respond.
-                self.on_response(MembersResponse(number, None))
-            elif now >= waiting.deadline or (leader is None and now >= waiting.no_leader_at):
-                self._fail(number, waiting.failure())
-            elif leader is not None and waiting.ask_at <= now < waiting.deadline - _ASK_AGAIN_S:
-                self._ask(leader, waiting, request, now)
+                self._complete(MembersResponse(number, None))
+            elif now >= pending.deadline or (leader is None and now >= pending.no_leader_at):
+                self._fail(number, pending.failure())
+            elif leader is not None and pending.ask_at <= now < pending.deadline - _ASK_AGAIN_S:
+                self._ask(leader, pending, request, now)
         members = self._engine.members
         if self._engine.is_leader and members is not None:
             self._continue(members)
 
-    def _ask(self, leader: str, waiting: _Waiting, request: MembersRequest, now: float) -> None:
+    def _ask(self, leader: str, pending: _Change, request: MembersRequest, now: float) -> None:
         hello = self._admission.peers.get(leader)
         if request.action == "update" and hello is not None and not hello.revision:
             # It would take this for another action.
-            waiting.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
-            self._fail(request.id, waiting.failure())
+            pending.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
+            self._fail(request.id, pending.failure())
             return
-        waiting.ask_at = now + _ASK_AGAIN_S
-        waiting.open += 1
+        pending.ask_at = now + _ASK_AGAIN_S
+        pending.open += 1
         if leader == self._node:
-            self._carry_out(request, self.on_response)
+            self._carry_out(request, self._complete)
         else:
             self._send(leader, request)
 
     def _fail(self, number: int, error: CoterieError) -> None:
-        self._waiting.pop(number).on_reply(RequestFailed(error))
+        self._changes.pop(number).on_reply(RequestFailed(error))
 
-    def on_request(self, peer: str, request: MembersRequest) -> None:
+    def on_request(self, peer: str, request: MembersRequest, now: float) -> None:
         """Carry out the request of a peer."""
         self._carry_out(request, lambda response: self._send(peer, response))
 
-    def on_response(self, response: MembersResponse) -> None:
+    def on_response(self, peer: str, response: MembersResponse, now: float) -> None:
+        """Process the response of the leader."""
+        self._complete(response)
+
+    def _complete(self, response: MembersResponse) -> None:
         """Reply to the user, or try again later."""
-        waiting = self._waiting.get(response.id)
-        if waiting is None:
+        pending = self._changes.get(response.id)
+        if pending is None:
             return
         # An earlier attempt has removed the node, but its response was late or lost.
         is_removed = (
-            waiting.request.action == "remove"
+            pending.request.action == "remove"
             and response.error == "node_not_found"
-            and waiting.is_member
+            and pending.is_member
         )
         if response.error is None or is_removed:
-            del self._waiting[response.id]
-            waiting.on_reply(RequestAnswered(None, self._engine.applied_index))
+            del self._changes[response.id]
+            pending.on_reply(RequestAnswered(None, self._engine.applied_index))
             return
         if response.error == "unknown":
             return
-        waiting.open = max(0, waiting.open - 1)
+        pending.open = max(0, pending.open - 1)
         code = _CODES.get(response.error, response.error)
         reason: dict[str, object] = {}
         if code == "node_not_found" and self._engine.members is not None:
             reason["nodes"] = sorted(self._engine.members.nodes)
         error = Refused(response.detail, code=code, status=response.status, reason=reason)
-        error.retryable = response.error in _PASSING
-        waiting.error = error
-        if not (error.retryable or waiting.open):
+        error.retryable = response.error in _TEMPORARY
+        pending.error = error
+        if not (error.retryable or pending.open):
             self._fail(response.id, error)
         elif not error.retryable:
-            waiting.ask_at = waiting.deadline  # Only wait for the other attempts.
+            pending.ask_at = pending.deadline  # Only wait for the other attempts.
 
     def _carry_out(
         self, request: MembersRequest, respond: Callable[[MembersResponse], None]
@@ -352,7 +366,9 @@ class MembersAdmin:
         name = request.name
         if request.action != "replace" or request.by not in (None, name):
             return False
-        is_there = members.nodes[name].promote or name == self._node or self._is_connected(name)
+        is_there = (
+            members.nodes[name].promote or name == self._node or self._peers.is_connected(name)
+        )
         return is_there and not self._is_lost(name)
 
     def _lead_elsewhere(self, code: str | None) -> None:
@@ -360,13 +376,17 @@ class MembersAdmin:
         if code == "is_leader":
             self._engine.transfer(None, lambda _: None)
 
+    def _starts(self) -> dict[str, int]:
+        """Return by node the latest start whose requests are known."""
+        return {name: one.boot for name, one in self._replica.machine.requests.origins.items()}
+
     def _is_lost(self, name: str) -> bool:
-        return self._admission.is_lost(name, is_connected=self._is_connected(name))
+        return self._admission.is_lost(name, is_connected=self._peers.is_connected(name))
 
     def _continue(self, members: Members) -> None:
         identities = {name: hello.identity for name, hello in self._admission.peers.items()}
         steps = list(next_steps(members, identities))
-        if self._replace_lost:
+        if self._settings.replace_lost:
             steps += [
                 change(members, MembersRequest(0, "replace", name), self._starts())
                 for name in members.nodes
@@ -374,13 +394,13 @@ class MembersAdmin:
             ]
         for after in steps:
             # If one is accepted, the engine refuses the others until it is committed.
-            if all(map(self._is_promotable, set(after.voters) - set(members.voters))):
+            if set(after.voters) - set(members.voters) <= self._capacity.promotable:
                 self._engine.change_members(after, self._lead_elsewhere)
 
 
 _ASK_AGAIN_S = 0.2
 
-_PASSING = {"not_leader", "change_running", "is_leader", "no_majority"}
+_TEMPORARY = {"not_leader", "change_running", "is_leader", "no_majority"}
 """Errors after which the same request may succeed a moment later."""
 
 _CODES = {"change_running": "members_changing", "is_leader": "no_candidate"}

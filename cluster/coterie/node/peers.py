@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from coterie.node.capacity import Report
-from coterie.wire.frames import Status, Storage
+from coterie.wire.frames import PeerMessage, Status, Storage
+
+Send = Callable[[str, PeerMessage], None]
+"""Sends a message to a peer, and may drop it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +108,7 @@ class ClusterStatus:
 
 
 @dataclass(slots=True)
-class _Heard:
+class _Received:
     status: Status | None = None
     at: float = float("-inf")
     status_at: float = float("-inf")
@@ -122,7 +125,7 @@ class Peers:
 
     def __init__(self, names: Iterable[str], *, fresh_for: float) -> None:
         self.names = tuple(names)
-        self._heard: defaultdict[str, _Heard] = defaultdict(_Heard)
+        self._received: defaultdict[str, _Received] = defaultdict(_Received)
         self._connected: set[str] = set()
         self._fresh_for = fresh_for
 
@@ -152,21 +155,21 @@ class Peers:
         """Report these nodes from now on."""
         self.names = tuple(names)
 
-    def hear(self, peer: str, now: float) -> None:
+    def note_frame(self, peer: str, now: float) -> None:
         """Note that a valid frame of `peer` was received."""
-        self._heard[peer].at = now
+        self._received[peer].at = now
 
     def note(self, peer: str, status: Status, now: float) -> None:
         """Store the status reported by `peer`."""
-        self._heard[peer].status = status
-        self._heard[peer].status_at = now
+        self._received[peer].status = status
+        self._received[peer].status_at = now
 
     def sync_times(self) -> dict[str, float]:
         """Return the average duration of the disk syncs of each connected peer, in seconds."""
         return {
-            peer: heard.status.sync_us / 1e6
-            for peer, heard in self._heard.items()
-            if heard.status is not None and peer in self._connected
+            peer: received.status.sync_us / 1e6
+            for peer, received in self._received.items()
+            if received.status is not None and peer in self._connected
         }
 
     def reports(self, now: float, members_index: int) -> dict[str, Report]:
@@ -179,8 +182,9 @@ class Peers:
             peer: Report(
                 status.memory / 1_000, status.storage, status.applied_index >= members_index
             )
-            for peer, heard in self._heard.items()
-            if (status := heard.status) is not None and now - heard.status_at < 2 * self._fresh_for
+            for peer, received in self._received.items()
+            if (status := received.status) is not None
+            and now - received.status_at < 2 * self._fresh_for
         }
 
     def statuses(
@@ -195,7 +199,7 @@ class Peers:
         """Return the status of every peer as known to this node."""
         return [
             self._status(
-                peer, self._heard[peer], now, leader, commit_index, skews_ms.get(peer), differing
+                peer, self._received[peer], now, leader, commit_index, skews_ms.get(peer), differing
             )
             for peer in self.names
         ]
@@ -203,18 +207,18 @@ class Peers:
     def _status(
         self,
         peer: str,
-        heard: _Heard,
+        received: _Received,
         now: float,
         leader: str | None,
         commit_index: int,
         skew_ms: int | None,
         differing: Collection[str],
     ) -> NodeStatus:
-        status = heard.status
-        is_fresh = now - heard.status_at < 2 * self._fresh_for
+        status = received.status
+        is_fresh = now - received.status_at < 2 * self._fresh_for
         is_connected = peer in self._connected
         applied = 0 if status is None else status.applied_index
-        if not is_connected or now - heard.at >= self._fresh_for:
+        if not is_connected or now - received.at >= self._fresh_for:
             state = "unreachable"
         elif peer == leader:
             state = "leader"
@@ -229,7 +233,7 @@ class Peers:
             applied=applied,
             lag=max(0, commit_index - applied),
             connected=is_connected,
-            last_heard_ms=None if heard.at == float("-inf") else int((now - heard.at) * 1000),
+            last_heard_ms=None if received.at == float("-inf") else int((now - received.at) * 1000),
             digest="" if status is None else status.digest,
             version="" if status is None else status.version,
             fronts={} if status is None else status.fronts,

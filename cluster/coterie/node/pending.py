@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from coterie.api.schema.base import Outcome
-from coterie.errors import CoterieError
+from coterie.errors import CoterieError, NoLeader, ShuttingDown
 from coterie.wire.frames import ForwardedRequest
 
 
@@ -36,40 +36,55 @@ Reply = RequestAnswered | RequestFailed
 OnReply = Callable[[Reply], None]
 
 
+def ignore_reply(reply: Reply) -> None:
+    """Do nothing; for requests without a client."""
+
+
+def no_leader(*, definite: bool) -> NoLeader:
+    """Return the error for a request that has waited too long for a leader."""
+    detail = "no leader: this node can reach fewer than a majority of the nodes"
+    return NoLeader(detail, definite=definite)
+
+
+def shutting_down() -> ShuttingDown:
+    """Return the error for a request that certainly does not happen, because the node stops."""
+    return ShuttingDown("this node is shutting down; use another node")
+
+
 class PendingRequest(msgspec.Struct, eq=False):
     """A request in progress. Times are monotonic seconds.
 
     Attributes:
         deadline: time limit until it is applied; for a parked request, until it ends.
         parks_for: how long it may remain parked after `deadline`, in seconds.
-        sent: how often it was sent to a leader; if 0, it certainly did not happen.
+        attempts: how often it was sent to a leader; if 0, it certainly did not happen.
         sent_at: time of the last attempt.
-        is_in_hand: it was sent to the current leader, and has no outcome yet.
+        is_sent: it was sent to the current leader, and has no outcome yet.
         is_parked: it was applied and waits in a queue of the state machine; it is never sent again.
         is_abandoned: its client has disconnected.
         is_cancelled: its client has cancelled it, so a grant is undone even if it has a key.
         is_leaving: its removal from its queue was requested, because this node shuts down.
-        is_patient: it waits for a leader until its deadline.
+        waits_for_leader: it waits for a leader until its deadline.
     """
 
-    request: ForwardedRequest
+    encoded: ForwardedRequest
     on_reply: OnReply
-    taken_at: float
+    accepted_at: float
     deadline: float
     parks_for: float
-    sent: int = 0
+    attempts: int = 0
     sent_at: float = 0.0
-    is_in_hand: bool = False
+    is_sent: bool = False
     is_parked: bool = False
     is_abandoned: bool = False
     is_cancelled: bool = False
     is_leaving: bool = False
-    is_patient: bool = False
+    waits_for_leader: bool = False
 
     @property
     def is_final(self) -> bool:
         """Whether its client will not ask for the outcome again after it was abandoned."""
-        return self.is_cancelled or self.request.key is None
+        return self.is_cancelled or self.encoded.key is None
 
 
 class Pending:
@@ -77,15 +92,15 @@ class Pending:
 
     def __init__(self, *, limit: int) -> None:
         self._limit = limit
-        self._waiting: dict[int, PendingRequest] = {}
+        self._requests: dict[int, PendingRequest] = {}
         self._parked = 0
         self._internal = 0
-        self._in_hand_bytes = 0
+        self._sent_bytes = 0
         self._next_seq = 1
         self._ack = 1
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._requests)
 
     @property
     def parked(self) -> int:
@@ -97,9 +112,9 @@ class Pending:
         return self._internal
 
     @property
-    def in_hand_bytes(self) -> int:
+    def sent_bytes(self) -> int:
         """Total size of the requests that the leader has received and not answered."""
-        return self._in_hand_bytes
+        return self._sent_bytes
 
     @property
     def is_full(self) -> bool:
@@ -107,60 +122,60 @@ class Pending:
 
         Parked requests only need memory, so they do not count.
         """
-        return len(self._waiting) - self._parked - self._internal >= self._limit
+        return len(self._requests) - self._parked - self._internal >= self._limit
 
     def next_seq(self) -> int:
         seq, self._next_seq = self._next_seq, self._next_seq + 1
         return seq
 
-    def add(self, waiting: PendingRequest) -> None:
-        self._waiting[waiting.request.seq] = waiting
-        self._internal += waiting.request.internal
+    def add(self, request: PendingRequest) -> None:
+        self._requests[request.encoded.seq] = request
+        self._internal += request.encoded.internal
 
     def get(self, seq: int) -> PendingRequest | None:
-        return self._waiting.get(seq)
+        return self._requests.get(seq)
 
     def get_each(self, seqs: list[int]) -> list[PendingRequest]:
         """Return those of the requests that are still in progress."""
-        return list(filter(None, map(self._waiting.get, seqs)))
+        return list(filter(None, map(self._requests.get, seqs)))
 
-    def settle(self, seq: int) -> PendingRequest | None:
+    def remove(self, seq: int) -> PendingRequest | None:
         """Remove and return a request; return None if it is unknown."""
-        waiting = self._waiting.pop(seq, None)
-        if waiting is not None:
-            self._take_back(waiting)
-            self._internal -= waiting.request.internal
-            if waiting.is_parked:
+        request = self._requests.pop(seq, None)
+        if request is not None:
+            self._mark_unsent(request)
+            self._internal -= request.encoded.internal
+            if request.is_parked:
                 self._parked -= 1
-        return waiting
+        return request
 
-    def hand_over(self, waiting: PendingRequest, now: float) -> None:
+    def mark_sent(self, request: PendingRequest, now: float) -> None:
         """Note that a request was sent to a leader."""
-        waiting.sent += 1
-        waiting.sent_at = now
-        if not waiting.is_in_hand:
-            waiting.is_in_hand = True
-            self._in_hand_bytes += len(waiting.request.body)
+        request.attempts += 1
+        request.sent_at = now
+        if not request.is_sent:
+            request.is_sent = True
+            self._sent_bytes += len(request.encoded.body)
 
     def mark_all_unsent(self) -> None:
         """Note that the leader has changed, or may not have received the requests."""
-        for waiting in self._waiting.values():
-            self._take_back(waiting)
+        for request in self._requests.values():
+            self._mark_unsent(request)
 
-    def _take_back(self, waiting: PendingRequest) -> None:
-        if waiting.is_in_hand:
-            waiting.is_in_hand = False
-            self._in_hand_bytes -= len(waiting.request.body)
+    def _mark_unsent(self, request: PendingRequest) -> None:
+        if request.is_sent:
+            request.is_sent = False
+            self._sent_bytes -= len(request.encoded.body)
 
     def park(self, seq: int) -> PendingRequest | None:
         """The state machine has queued the request: its outcome follows in a later entry."""
-        waiting = self._waiting.get(seq)
-        if waiting is not None and not waiting.is_parked:
-            self._take_back(waiting)
-            waiting.is_parked = True
-            waiting.deadline += waiting.parks_for
+        request = self._requests.get(seq)
+        if request is not None and not request.is_parked:
+            self._mark_unsent(request)
+            request.is_parked = True
+            request.deadline += request.parks_for
             self._parked += 1
-        return waiting
+        return request
 
     @property
     def ack(self) -> int:
@@ -169,9 +184,9 @@ class Pending:
         Parked requests are skipped. Otherwise one long wait would make the state machine keep all
         later outcomes of this node.
         """
-        ack, waiting = self._ack, self._waiting
+        ack = self._ack
         while ack < self._next_seq:
-            present = waiting.get(ack)
+            present = self._requests.get(ack)
             if present is not None and not present.is_parked:
                 break
             ack += 1
@@ -180,7 +195,7 @@ class Pending:
 
     def unparked(self) -> Iterator[tuple[int, PendingRequest]]:
         """Iterate over the requests that must still reach a leader, in order of their numbers."""
-        return ((seq, w) for seq, w in list(self._waiting.items()) if not w.is_parked)
+        return ((seq, request) for seq, request in self.items() if not request.is_parked)
 
     def items(self) -> list[tuple[int, PendingRequest]]:
-        return list(self._waiting.items())
+        return list(self._requests.items())

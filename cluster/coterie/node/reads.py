@@ -1,16 +1,20 @@
 """Reads that wait until the local state reflects all writes acknowledged before them.
 
 A read is new, then the leader is asked for its commit index, then the read is confirmed for this
-index, and it is ready when the index is applied. The node decides which leader to ask. Source:
-Ongaro's thesis (2014), section 6.4.
+index, and it is ready when the index is applied. Source: Ongaro's
+thesis (2014), section 6.4.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from coterie.errors import CoterieError, ShuttingDown, Timeout
+from coterie.node.peers import Send
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
+from coterie.replication.engine import Engine
+from coterie.wire.frames import ReadRequest, ReadResponse
 
 ASKED_AGAIN_AFTER_S = 0.3
 
@@ -25,11 +29,18 @@ class PendingRead:
 
 
 class Reads:
-    """All reads in progress of one node."""
+    """All reads in progress of one node. Times are monotonic seconds.
 
-    def __init__(self) -> None:
+    Args:
+        request_ids: yields ids that no other start of this node uses.
+    """
+
+    def __init__(self, engine: Engine, *, send: Send, request_ids: Iterator[int]) -> None:
+        self._engine = engine
+        self._send = send
+        self._request_ids = request_ids
         self._new: list[PendingRead] = []
-        # By question number: the time of the question, and the reads that wait for its answer.
+        # By the id of a request to the leader: when it was sent, and the reads that wait for it.
         self._asked: dict[int, tuple[float, list[PendingRead]]] = {}
         self._confirmed: list[PendingRead] = []
 
@@ -47,22 +58,30 @@ class Reads:
         """Add a read; `on_ready` is called once."""
         self._new.append(PendingRead(on_ready, deadline))
 
-    def take_new(self) -> list[PendingRead]:
-        """Remove and return the new reads, for `ask` or `confirm`."""
+    def ask_leader(self, now: float) -> None:
+        """Request the log position for the new reads, if there is a leader that knows it."""
+        engine, leader = self._engine, self._engine.leader
+        if leader is None or (engine.is_leader and not engine.is_settled_leader):
+            return
         reads, self._new = self._new, []
-        return reads
+        if engine.is_leader:
+            engine.read_index(lambda index: self._confirm(reads, index))
+        else:
+            request_id = next(self._request_ids)
+            self._asked[request_id] = now, reads
+            self._send(leader, ReadRequest(request_id))
 
-    def ask(self, question: int, reads: list[PendingRead], now: float) -> None:
-        """Note that reads wait for the answer to a question sent now."""
-        self._asked[question] = now, reads
+    def on_request(self, peer: str, request: ReadRequest, now: float) -> None:
+        """Respond with the commit index when a majority has confirmed that this node leads."""
+        self._engine.read_index(lambda index: self._send(peer, ReadResponse(request.id, index)))
 
-    def answer(self, question: int, index: int) -> None:
-        """Process the leader's answer; ignore it if no read waits for it."""
-        asked = self._asked.pop(question, None)
-        if asked is not None:
-            self.confirm(asked[1], index)
+    def on_response(self, peer: str, response: ReadResponse, now: float) -> None:
+        """Process the leader's response; ignore it if no read waits for it."""
+        # A node that is not the leader returns None: the request is sent again, maybe to another.
+        if response.index is not None and response.id in self._asked:
+            self._confirm(self._asked.pop(response.id)[1], response.index)
 
-    def confirm(self, reads: list[PendingRead], index: int | None) -> None:
+    def _confirm(self, reads: list[PendingRead], index: int | None) -> None:
         """Let reads wait for `index`; if it is None, the leader must be asked again."""
         if index is None:
             self._new.extend(reads)
@@ -71,33 +90,23 @@ class Reads:
             read.index = index
         self._confirmed.extend(reads)
 
-    def serve(self, applied: int) -> None:
+    def serve(self) -> None:
         """Complete all reads whose log position is applied."""
+        applied = self._engine.applied_index
         ready = [r for r in self._confirmed if r.index is not None and r.index <= applied]
         if ready:
             self._confirmed = [r for r in self._confirmed if r.index is None or r.index > applied]
             for read in ready:
                 read.on_ready(RequestAnswered(None, applied))
 
-    def ask_again(self) -> None:
-        """Make all reads without an answer new, because there is another leader to ask."""
+    def on_new_leader(self) -> None:
+        """Make all reads without a response new, because there is another leader to ask."""
         for _, reads in self._asked.values():
             self._new.extend(reads)
         self._asked.clear()
 
-    def lost(self, now: float) -> list[int]:
-        """Return the questions that may be lost, to be sent again now.
-
-        They keep their numbers, so that the answer to any copy counts: a leader with a slow disk may
-        need longer than `ASKED_AGAIN_AFTER_S` for each.
-        """
-        lost = [n for n, (at, _) in self._asked.items() if at <= now - ASKED_AGAIN_AFTER_S]
-        for question in lost:
-            self._asked[question] = now, self._asked[question][1]
-        return lost
-
     def sweep(self, now: float, error: CoterieError | None) -> None:
-        """Fail reads that are too late.
+        """Fail reads that are too late, and repeat requests to the leader that may be lost.
 
         Args:
             error: the reason why no read can be served; None if some can.
@@ -114,12 +123,18 @@ class Reads:
 
         self._new = [read for read in self._new if keep(read)]
         self._confirmed = [read for read in self._confirmed if keep(read)]
-        for question, (at, reads) in list(self._asked.items()):
+        leader = self._engine.leader
+        for request_id, (sent_at, reads) in list(self._asked.items()):
             kept = [read for read in reads if keep(read)]
-            if kept:
-                self._asked[question] = at, kept
-            else:
-                del self._asked[question]
+            if not kept:
+                del self._asked[request_id]
+                continue
+            if leader is not None and sent_at <= now - ASKED_AGAIN_AFTER_S:
+                # The same id, so that the response to any copy counts: a leader with a slow disk may
+                # need longer than that for each.
+                self._send(leader, ReadRequest(request_id))
+                sent_at = now
+            self._asked[request_id] = sent_at, kept
 
     def close(self) -> None:
         """Fail all reads, because the node stops."""

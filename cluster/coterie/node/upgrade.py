@@ -1,12 +1,69 @@
-"""Decide whether the feature level of the cluster can be raised; see `api/schema/levels.py`."""
+"""Raise the feature level of the cluster when all nodes read the new one; see `api/schema/levels.py`."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from coterie import errors
 from coterie.api.schema.durations import roughly
+from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
 from coterie.node.peers import NodeStatus
+from coterie.node.replica import Replica
+from coterie.node.requests import Requests
+from coterie.node.settings import NodeSettings
+from coterie.peers.admission import Admission, Reason
+
+
+class Upgrades:
+    """Decides when to raise the level. Times are monotonic seconds."""
+
+    def __init__(
+        self, settings: NodeSettings, *, replica: Replica, requests: Requests, admission: Admission
+    ) -> None:
+        self._settings = settings
+        self._replica = replica
+        self._requests = requests
+        self._admission = admission
+        self._upgradable_since = math.inf
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether this node leads, and reads a newer level than that of the cluster."""
+        replica = self._replica
+        return replica.cluster_clock.leads and replica.level < replica.newest_level
+
+    def command(self, nodes: Sequence[NodeStatus]) -> RaiseLevel:
+        """Return the command that finishes the upgrade; raises like `level_of_all`."""
+        return RaiseLevel(level_of_all(nodes), self._settings.version)
+
+    def step(self, nodes: Sequence[NodeStatus], now: float) -> None:
+        """On the leader: raise the level of a new cluster at once, of others after a stated time."""
+        try:
+            command = self.command(nodes)
+        except errors.Refused:
+            self._upgradable_since = math.inf
+            return
+        self._upgradable_since = min(self._upgradable_since, now)
+        after = self._settings.finish_upgrade_after
+        is_due = after is not None and now >= self._upgradable_since + after
+        if is_due or self._replica.machine.tokens.last == 0:
+            self._upgradable_since = math.inf
+            self._requests.issue(command)
+
+    def on_founded(self, level: int) -> None:
+        """Start a new cluster at the level that all founders read."""
+        if level > self._replica.level:
+            # As the first command, because the first clients may already use new features.
+            self._requests.issue(RaiseLevel(level, self._settings.version))
+
+    def check_not_left_behind(self) -> None:
+        """Raise LevelNotSupported if a peer refuses this node because its version is too old."""
+        if self._admission.is_refused(Reason.LEVEL):
+            # The log here may not have the entry that says so, and gets no more entries.
+            newest = self._replica.newest_level
+            since = "its upgrade was finished"
+            raise LevelNotSupported(f"{newest + 1} or higher", since=since, newest=newest)
 
 
 def level_of_all(nodes: Sequence[NodeStatus]) -> int:
@@ -19,8 +76,8 @@ def level_of_all(nodes: Sequence[NodeStatus]) -> int:
     reasons = []
     for node in nodes:
         if node.newest_level is None:
-            heard_ms = node.last_heard_ms
-            since = "" if heard_ms is None else f" for {roughly(heard_ms)}"
+            silent_ms = node.last_heard_ms
+            since = "" if silent_ms is None else f" for {roughly(silent_ms)}"
             reasons.append(f"{node.id} has not reported its version{since}; start it")
         elif node.newest_level < newest:
             reasons.append(

@@ -62,6 +62,10 @@ class Application(Protocol):
     def load(self, index: int, state: Any, /) -> None:
         """Replace the state by that of a snapshot whose last entry is `index`."""
 
+
+class Source(Protocol):
+    """The source of new entries, as the engine calls it."""
+
     def next_payload(self) -> bytes | None:
         """Return the payload for the next entry, or None. The leader calls this when it can append
         an entry.

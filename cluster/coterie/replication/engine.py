@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 import msgspec
 from pysyncobj.config import FAIL_REASON
 
-from coterie.replication.application import Application, ProposalResult
+from coterie.replication.application import Application, ProposalResult, Source
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
 from coterie.replication.elections import Elections
 from coterie.replication.guard import EngineFault, normalise
@@ -80,8 +80,10 @@ class Engine(Elections):
             or for `found`.
         dumper: writes this node's snapshots in the background.
         background: runs the decoding of received snapshots.
-        application: the state machine and the source of commands.
+        application: the state machine.
         rng: random numbers for election timeouts and nonces.
+    Attributes:
+        source: of new entries; set it before the first tick.
     Raises:
         EngineFault: journal and snapshots do not match; the message explains what to do.
     """
@@ -99,6 +101,7 @@ class Engine(Elections):
         settings: EngineSettings,
         background: Background = inline,
     ) -> None:
+        self.source: Source | None = None
         self._encoded: tuple[Append, bytes] | None = None
         self._appends_sent = 0
         self.notices = CommitNotices()
@@ -564,9 +567,10 @@ class Engine(Elections):
 
     def _checkCommandsToApply(self) -> None:
         """Append the next payload if this node is the leader and may append one more entry."""
-        if not self.can_take_entry:
+        source = self.source
+        if source is None or not self.can_take_entry:
             return
-        payload = self.application.next_payload()
+        payload = source.next_payload()
         if payload is None:
             return
         if len(payload) > self.settings.payload_bytes_max:
@@ -575,7 +579,7 @@ class Engine(Elections):
             )
 
         def on_outcome(_: object, reason: int) -> None:
-            self.application.on_outcome(payload, _OUTCOMES[reason])
+            source.on_outcome(payload, _OUTCOMES[reason])
 
         self._applyCommand(REGULAR + payload, on_outcome)
         super()._checkCommandsToApply()

@@ -196,7 +196,7 @@ class GuardedBuilder:
     def start_of(self, host: Host) -> int:
         """Return the number of the start in the ids of requests."""
         assert isinstance(host.subject, Node)
-        return host.subject._origin.boot
+        return host.subject.replica.origin.boot
 
     def members(self, host: Host) -> Members | None:
         """Return the members in force at a node."""
@@ -220,10 +220,10 @@ class GuardedBuilder:
     def overdue(self, subject: Subject) -> str | None:
         """Return the overdue work that a healthy leader should have replicated."""
         assert isinstance(subject, Node)
-        engine, machine, clock = subject.engine, subject.machine, subject._cluster_clock
+        engine, machine, clock = subject.engine, subject.machine, subject.replica.cluster_clock
         if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:
             return None
-        now_ms, due_ms = clock.now_ms(subject._round_at), machine.next_deadline_ms()
+        now_ms, due_ms = clock.now_ms(subject.health.round_at), machine.next_deadline_ms()
         if due_ms is not None and now_ms > due_ms + LATE_MS:
             return f"a deadline was due at {due_ms} ms, and the time is {now_ms} ms"
         if due_ms is not None and now_ms > machine.now_ms + TIME_EVERY_MS + LATE_MS:
@@ -243,10 +243,12 @@ class GuardedBuilder:
     def orphans(self, subject: Subject) -> Sequence[int]:
         """Return waiting requests that this node accepted and has abandoned."""
         assert isinstance(subject, Node)
-        machine, (node, boot) = subject.machine, subject._origin
+        machine, (node, boot) = subject.machine, subject.replica.origin
         known = machine.requests.origins.get(node)
         waits = [] if known is None else machine.waits_of(Origin(node, known.boot))
-        return [seq for seq in waits if known.boot != boot or subject._pending.get(seq) is None]
+        return [
+            seq for seq in waits if known.boot != boot or subject.requests.pending.get(seq) is None
+        ]
 
 
 def simulate(

@@ -9,7 +9,7 @@ from typing import Any, Final
 from coterie.api.schema.base import NotHolder, StaleToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.machine import Machine
-from coterie.node import node as node_module
+from coterie.node import upgrade
 from coterie.node.peers import NodeStatus
 from jepsen.zoo.species import Plant, Simulated, replaced, together
 
@@ -22,7 +22,7 @@ def _raised_early() -> Off:
     def newest(nodes: Sequence[NodeStatus]) -> int:
         return max(node.newest_level or 1 for node in nodes)
 
-    return replaced(node_module, level_of_all=newest)
+    return replaced(upgrade, level_of_all=newest)
 
 
 def _limit_without_level() -> Off:

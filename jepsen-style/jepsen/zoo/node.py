@@ -14,12 +14,13 @@ from coterie.gateway import exchange
 from coterie.gateway.events import matching, watchers
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from coterie.node import node as node_module
-from coterie.node import recovery
+from coterie.node import recovery, requests
 from coterie.node.clock import ClusterClock
+from coterie.node.health import Health
 from coterie.node.node import Node
 from coterie.node.peers import ClusterStatus
 from coterie.node.pending import RequestAnswered
+from coterie.node.proposer import Proposer
 from coterie.node.reads import Reads
 from coterie.storage.identity import Identity
 from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
@@ -49,13 +50,13 @@ def _own_clock() -> Off:
 
 def _no_time_entries() -> Off:
     """An idle leader writes no entries with only the time."""
-    begin_round = Node.begin_round
+    begin_round = Proposer.begin_round
 
-    def forgetful(self: Node) -> bool:
-        self._sealed_at = self._clock()
-        return begin_round(self)
+    def forgetful(self: Proposer, now: float) -> None:
+        self._sealed_at = now
+        begin_round(self, now)
 
-    return replaced(Node, begin_round=forgetful)
+    return replaced(Proposer, begin_round=forgetful)
 
 
 def _clock_from_nothing() -> Off:
@@ -76,7 +77,7 @@ def _clock_runs_ahead() -> Off:
 
 def _always_ready() -> Off:
     """A node always reports that it is ready."""
-    return replaced(Node, _why_not_ready=lambda self, *_: None)
+    return replaced(Health, _why_not_ready=lambda self, *_: None)
 
 
 def _once_leader() -> Off:
@@ -98,9 +99,9 @@ def _once_leader() -> Off:
 def _late_is_never() -> Off:
     """A request without a response in time is reported as certainly not executed."""
     return replaced(
-        node_module,
-        _too_late=lambda *_: errors.Timeout("no response in time", definite=True),
-        _no_leader=lambda waiting: errors.NoLeader("no leader", definite=True),
+        requests,
+        _timeout=lambda *_: errors.Timeout("no response in time", definite=True),
+        no_leader=lambda definite: errors.NoLeader("no leader", definite=True),
     )
 
 
@@ -117,10 +118,10 @@ def _reads_not_applied() -> Off:
     """A confirmed read does not wait until its log position is applied."""
     serve = Reads.serve
 
-    def hasty(self: Reads, applied: int) -> None:
+    def hasty(self: Reads) -> None:
         for read in self._confirmed:
-            read.index = min(read.index or 0, applied)
-        serve(self, applied)
+            read.index = min(read.index or 0, self._engine.applied_index)
+        serve(self)
 
     return replaced(Reads, serve=hasty)
 

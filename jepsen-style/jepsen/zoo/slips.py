@@ -12,7 +12,7 @@ from typing import Any, Final
 from coterie.client.leases.lease import Lease
 from coterie.client.rpc.connection import BaseClient
 from coterie.client.rpc.retry import Call
-from coterie.node.node import Node
+from coterie.node.proposer import Proposer
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotReceiver, SnapshotStore
 from jepsen.zoo.species import Plant, Simulated, edited
@@ -42,15 +42,15 @@ PLANTS: Final = (
     _slip(
         "slip-deposed-clock",
         "the clock of a deposed leader keeps running, and counts when it is leader again",
-        Node,
-        "_follow_leadership",
+        Proposer,
+        "step_down",
         ("self._cluster_clock.follow()", "pass"),
         AHEAD,
     ),
     _slip(
         "slip-stopped-clock",
         "time in which the leader was paused counts for deadlines",
-        Node,
+        Proposer,
         "begin_round",
         ("self._cluster_clock.exclude(stood_still)", "pass"),
         AHEAD,
@@ -58,9 +58,9 @@ PLANTS: Final = (
     _slip(
         "slip-late",
         "deadlines are processed half a second late",
-        Node,
+        Proposer,
         "_is_due",
-        ("deadline_ms <= self", "deadline_ms + 500 <= self"),
+        ("deadline_ms <= now_ms", "deadline_ms + 500 <= now_ms"),
         DUE,
     ),
     _slip(

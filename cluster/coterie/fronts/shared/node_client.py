@@ -81,7 +81,9 @@ class NodeClient:
 
         def submit(on_reply: OnReply) -> int:
             left_ms = max(1, round((until_s - self._clock()) * 1000))
-            return self._node.submit(command, on_reply, timeout_ms=left_ms, key=key, patient=True)
+            return self._node.submit(
+                command, on_reply, timeout_ms=left_ms, key=key, waits_for_leader=True
+            )
 
         if self._guard is not None:
             self._guard(command, "", "")

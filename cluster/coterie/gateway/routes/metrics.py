@@ -13,8 +13,8 @@ from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.lanes import RequestLimits
 from coterie.net.limits import BUFFERS, Limits
-from coterie.node import storage
 from coterie.node.api import NodeApi
+from coterie.node.capacity import measure_storage
 from coterie.node.settings import SYNC_BOUNDS_S
 from coterie.replication.engine import Engine
 from coterie.telemetry.metrics import MetricValue
@@ -112,7 +112,7 @@ def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
         engine.elections_started,
         only_rises=True,
     )
-    used = storage.measure(engine, folder)
+    used = measure_storage(engine, folder)
     if used is None:
         return
     free_bytes, log_bytes, size = used.disk_free_bytes, used.log_bytes, used.snapshot_bytes

@@ -1,0 +1,286 @@
+"""The health of this node: whether it accepts requests, and the status that it reports."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import replace
+
+from coterie import errors
+from coterie.api.schema import levels
+from coterie.api.schema.base import Command
+from coterie.node.capacity import Capacity, Report
+from coterie.node.clock import WallClock
+from coterie.node.digests import DIVERGED
+from coterie.node.founding import Founding
+from coterie.node.leadership import Leadership
+from coterie.node.membership import MembersAdmin
+from coterie.node.peers import ClusterStatus, NodeStatus, Peers
+from coterie.node.pending import shutting_down
+from coterie.node.replica import Replica
+from coterie.node.settings import NodeSettings
+from coterie.peers.admission import Admission
+from coterie.replication.engine import Engine
+from coterie.wire.frames import Status, Storage
+
+# Memory of a node without state and log, under load.
+_PROCESS_BYTES = 64 << 20
+
+# A node that lacks more entries is not ready.
+_LAG_MAX = 10_000
+
+
+class Health:
+    """Combines what the parts of a node and its peers report. Times are monotonic seconds.
+
+    Args:
+        memory, storage: see `Node`.
+
+    Attributes:
+        round_at: when the latest round began; set by the node.
+        is_draining: the node shuts down; set by the node.
+        expired_certificates: names of settings; set by the application, which reads the files.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        engine: Engine,
+        admission: Admission,
+        replica: Replica,
+        leadership: Leadership,
+        peers: Peers,
+        members: MembersAdmin,
+        founding: Founding,
+        capacity: Capacity,
+        wall_clock: WallClock,
+        clock: Callable[[], float],
+        memory: Callable[[int], float],
+        storage: Callable[[Engine], Storage | None],
+    ) -> None:
+        self.round_at = clock()
+        self.is_draining = False
+        self.expired_certificates: tuple[str, ...] = ()
+        self._settings = settings
+        self._engine = engine
+        self._admission = admission
+        self._replica = replica
+        self._leadership = leadership
+        self._peers = peers
+        self._members = members
+        self._founding = founding
+        self._capacity = capacity
+        self._wall_clock = wall_clock
+        self._clock = clock
+        self._measure_memory = memory
+        self._measure_storage = storage
+        self._memory = 0.0
+        self._storage: Storage | None = None
+        # The time of the leader's last status, and its commit index then.
+        self._reported = (-math.inf, 0)
+        self._current_at = -math.inf
+
+    def check(self, command: Command) -> None:
+        """Raise ShuttingDown, NotReady, MemoryFull or DiskFull if this node must not accept a command."""
+        if self.is_draining:
+            raise shutting_down()
+        if self._replica.digests.is_diverged:
+            raise errors.NotReady(DIVERGED)
+        if not self._replica.is_member:
+            raise errors.NotReady(self._why_not_a_member(self._clock()))
+        self._capacity.check(command)
+
+    def status(self) -> ClusterStatus:
+        """Return the state of the cluster as known to this node.
+
+        While a disk sync blocks the rounds, the node receives no messages. It then reports no
+        leader, not even itself, as soon as the other nodes may have elected a new one.
+        """
+        engine, now = self._engine, self._clock()
+        is_stalled = self._is_stalled(now)
+        leader = None if is_stalled else engine.leader
+        role = "follower" if is_stalled else engine.role
+        why, members = self._why_not_ready(now), engine.committed_members
+        here = NodeStatus(
+            id=self._settings.node,
+            http=self._settings.http,
+            state=role,
+            applied=engine.applied_index,
+            lag=max(0, engine.commit_index - engine.applied_index),
+            connected=True,
+            last_heard_ms=0,
+            digest=self._replica.machine.digest,
+            version=self._settings.version,
+            fronts=self._settings.fronts,
+            newest_level=self._settings.newest_level,
+            diverged=self._replica.digests.is_diverged,
+            memory=round(self._memory, 3),
+            storage=self._storage,
+            backup_at_ms=self._replica.backup_at_ms,
+            access=self._settings.access,
+            expired_certificates=self.expired_certificates,
+        )
+        peers = self._peers.statuses(
+            now,
+            leader=leader,
+            commit_index=engine.commit_index,
+            skews_ms=self._wall_clock.skews_ms(),
+            differing=() if self._replica.digests.is_diverged else self._replica.digests.differing,
+        )
+        return ClusterStatus(
+            cluster=self._admission.identity.cluster,
+            node=self._settings.node,
+            leader=leader,
+            term=engine.term,
+            commit=engine.commit_index,
+            applied=engine.applied_index,
+            digest=self._replica.machine.digest,
+            role=role,
+            ready=why is None,
+            why_not_ready=why,
+            stale_ms=self.stale_ms(),
+            nodes=tuple(
+                replace(node, **self._members.membership(node.id))
+                for node in sorted([here, *peers], key=lambda node: node.id)
+            ),
+            level=self._replica.machine.level,
+            cluster_id=None if engine.members is None else engine.members.cluster_id,
+            memory=self._memory,
+            voters=() if members is None else members.voters,
+            refusals={
+                p: r for p, r in self._admission.refusals.items() if p in self._peers.not_connected
+            },
+        )
+
+    def stale_ms(self) -> int | None:
+        """Return the maximum age of the local state; None if it is unknown.
+
+        After a restart, until the node has caught up, this is the age of the last applied entry.
+        """
+        now = self._clock()
+        if self._replica.digests.is_diverged:
+            return None
+        if self._engine.is_settled_leader:
+            return int((now - self.round_at) * 1000) if self._is_stalled(now) else 0
+        current_at = self._last_current_at()
+        if current_at > -math.inf:
+            return int((now - current_at) * 1000)
+        wall_ms = self._replica.machine.core.wall_ms
+        return max(0, self._wall_clock.now_ms() - wall_ms) if wall_ms else None
+
+    # ---- status messages
+
+    def measure(self, now: float) -> None:
+        """Measure memory and disk, and combine them with the reports of the peers."""
+        engine, state_bytes = self._engine, self._replica.machine.bytes_max
+        self._storage = self._measure_storage(engine)
+        self._memory = self._measure_memory(
+            state_bytes + engine.journal.size_bytes + _PROCESS_BYTES
+        )
+        reports = self._peers.reports(now, engine.members_index)
+        reports[self._settings.node] = Report(self._memory, self._storage)
+        self._capacity.update(reports, engine.members.voters if engine.members else (), state_bytes)
+        if self._replica.cluster_clock.leads:
+            self._note_commit(now, engine.applied_index)
+
+    def message(self, *, wall_ms: int, sync_s: float) -> Status:
+        """Return the status for the peers.
+
+        Args:
+            wall_ms: this node's own wall clock. sync_s: the average duration of its syncs.
+        """
+        engine, settings, replica = self._engine, self._settings, self._replica
+        leads = replica.cluster_clock.leads
+        return Status(
+            boot=replica.origin.boot,
+            role=engine.role if leads or not engine.is_leader else "follower",
+            term=engine.term,
+            commit_index=engine.commit_index,
+            applied_index=engine.applied_index,
+            digest=replica.machine.digest,
+            http=settings.http,
+            version=settings.version,
+            fronts=settings.fronts,
+            now_ms=replica.cluster_clock.now_ms(self.round_at) if leads else 0,
+            wall_ms=wall_ms,
+            least_level=levels.LEAST,
+            newest_level=settings.newest_level,
+            digest_at=replica.digests.newest,
+            sync_us=int(sync_s * 1e6),
+            starts=self._admission.starts(),
+            memory=int(self._memory * 1_000),
+            storage=self._storage,
+            backup_at_ms=replica.backup_at_ms,
+            access=settings.access,
+            expired_certificates=self.expired_certificates,
+            acknowledged=self._admission.acknowledged(),
+            not_connected_to=self._peers.not_connected,
+        )
+
+    def on_status(self, peer: str, status: Status, now: float) -> None:
+        """Store the status of a peer."""
+        self._peers.note(peer, status, now)
+        index, digest = status.digest_at
+        if index:
+            self._replica.digests.receive(peer, index, digest)
+        self._wall_clock.note(peer, status.wall_ms)
+        if status.role == "leader" and status.term == self._engine.term:
+            self._replica.cluster_clock.see(now, status.now_ms)
+            self._note_commit(now, status.commit_index)
+
+    # ---- readiness
+
+    def _is_stalled(self, now: float) -> bool:
+        """Return whether no round has begun for so long that a leader would have stepped down."""
+        return now - self.round_at >= self._settings.engine.check_quorum
+
+    def _why_not_ready(self, now: float) -> str | None:
+        engine = self._engine
+        if self.is_draining:
+            return "shutting down"
+        if self._replica.digests.is_diverged:
+            return DIVERGED
+        if self._is_stalled(now):
+            stalled_ms = int((now - self.round_at) * 1000)
+            return (
+                f"stopped for {stalled_ms} ms: its disk does not respond, or the process was "
+                f"suspended"
+            )
+        if not self._replica.is_member or (engine.leader is None and self._admission.refused_by):
+            return self._why_not_a_member(now)
+        if engine.leader is None:
+            return "no leader"
+        if engine.is_leader and not engine.is_settled_leader:
+            return "leader, but earlier commits are not confirmed yet"
+        lag = max(engine.commit_index, self._reported[1]) - engine.applied_index
+        if lag > _LAG_MAX:
+            return f"{lag} entries behind the leader"
+        if not engine.is_leader and self._last_current_at() < self._leadership.lost_at:
+            return f"catching up with the leader: {max(lag, 0)} entries behind"
+        if not engine.is_leader and not self._peers.is_connected(engine.leader):
+            return "the leader is not reachable"
+        return None
+
+    def _why_not_a_member(self, now: float) -> str:
+        members, name = self._engine.members, self._settings.node
+        for peer, refusal in self._admission.refused_by.items():
+            return f"{peer} refuses this node: {refusal.detail}"
+        if members is None:
+            return self._founding.advice(now)
+        if name not in members.nodes:
+            return "this node was removed from the cluster, or has not received its addition yet"
+        return (
+            f"the members in the log name another data folder for {name}; if this does not end, run "
+            f"coterie members replace {name}"
+        )
+
+    def _note_commit(self, now: float, commit_index: int) -> None:
+        """Note what the leader has committed at this time."""
+        self._current_at = self._last_current_at()
+        self._reported = now, commit_index
+
+    def _last_current_at(self) -> float:
+        """Return the last time at which the local state is known to have reflected all commits."""
+        reported_at, commit_index = self._reported
+        return reported_at if self._engine.applied_index >= commit_index else self._current_at

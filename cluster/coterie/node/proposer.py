@@ -1,0 +1,192 @@
+"""The leader's side of a write: collect the requests of all nodes, and make log entries of them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from coterie import errors
+from coterie.machine.kernel.entry import Origin
+from coterie.node import schedules
+from coterie.node.batcher import Batcher
+from coterie.node.clock import WallClock
+from coterie.node.peers import Send
+from coterie.node.replica import Replica
+from coterie.node.requests import Requests
+from coterie.node.settings import Counters, NodeSettings
+from coterie.replication.application import ProposalResult
+from coterie.replication.engine import Engine
+from coterie.wire.frames import Forward, ForwardRefused
+
+_SLOTS_PER_ROUND = 50
+_SLOTS_S_MAX = 0.02
+_SLOTS_AGAIN_S = 10.0
+_INTERNAL_MAX = 1_000
+
+
+class Proposer:
+    """Decides when the next entry is due, and what it contains. Times are monotonic seconds.
+
+    It advances cluster time between `lead` and `step_down`.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        engine: Engine,
+        replica: Replica,
+        wall_clock: WallClock,
+        counters: Counters,
+        send: Send,
+        now: float,
+    ) -> None:
+        self.batcher = Batcher(
+            requests_max=settings.queue_requests_max, bytes_max=settings.queue_bytes_max
+        )
+        self._settings = settings
+        self._engine = engine
+        self._replica = replica
+        self._cluster_clock = replica.cluster_clock
+        self._wall_clock = wall_clock
+        self._counters = counters
+        self._send = send
+        self._round_at = now
+        self._sealed_at = now
+
+    def lead(self, now: float) -> None:
+        """Begin to propose: this node is the leader, and has applied all earlier entries."""
+        self._sealed_at = now
+        self._cluster_clock.lead(now, self._replica.machine.now_ms)
+
+    def step_down(self) -> None:
+        """Stop cluster time and drop the queued requests; their nodes send them to the next leader."""
+        self._cluster_clock.follow()
+        self.batcher.clear()
+
+    def begin_round(self, now: float) -> None:
+        """Set the time for the entries of this round. A pause within it is noticed in the next one."""
+        # A leader may keep its role over a longer stop if the other nodes were stopped as well.
+        stood_still = now - self._round_at - self._settings.engine.check_quorum
+        if stood_still > 0 and self._cluster_clock.leads:
+            self._cluster_clock.exclude(stood_still)
+        self._round_at = now
+
+    def on_forward(self, peer: str, forward: Forward, now: float) -> None:
+        """Queue the requests of a follower, and report those that do not fit."""
+        if not self._engine.is_leader:
+            return  # The sender repeats them to the next leader.
+        origin, ack = Origin(peer, forward.boot), forward.ack
+        refused = [
+            request.seq
+            for request in forward.requests
+            if not self.batcher.add(origin, ack, request, forward.heard)
+        ]
+        if refused:
+            self._send(peer, ForwardRefused(forward.boot, tuple(refused), errors.Overloaded.code))
+
+    def on_applied(self, now: float) -> None:
+        """Note that entries were applied."""
+        if self._cluster_clock.leads:
+            self.batcher.applied(self._replica.machine.now_ms, self._cluster_clock.now_ms(now))
+
+    @property
+    def can_propose(self) -> bool:
+        """Whether the engine would accept an entry of this node."""
+        return self._cluster_clock.leads and self._engine.can_take_entry
+
+    def has_payload(self) -> bool:
+        """Return whether an entry is due, and the engine would accept it."""
+        return self.can_propose and self._is_due()
+
+    def next_payload(self) -> bytes | None:
+        """Return the next entry: the queued requests, or only the time if a deadline is due."""
+        if not self._cluster_clock.leads or not self._is_due():
+            return None
+        self._sealed_at = self._round_at
+        payload, count = self.batcher.seal(
+            self._cluster_clock.now_ms(self._round_at), self._wall_clock.now_ms()
+        )
+        self._counters.entries_sealed += 1
+        self._counters.commands_sealed += count
+        return payload
+
+    def on_outcome(self, payload: bytes, outcome: ProposalResult) -> None:
+        """Do nothing: every node repeats its requests without an outcome under the same ids."""
+
+    def due_in(self, now: float) -> float:
+        """Return the seconds until the next entry is due; infinite if none is. Requires `can_propose`."""
+        machine, now_ms = self._replica.machine, self._cluster_clock.now_ms(now)
+        delay = (self.batcher.due_ms - now_ms) / 1000
+        if delay <= 0:
+            return 0.0
+        timer = math.inf
+        if (deadline_ms := machine.next_deadline_ms()) is not None:
+            time_entry_in = self._sealed_at + self._settings.time_every - now
+            timer = min((deadline_ms - now_ms) / 1000, time_entry_in)
+        if (slot_ms := machine.next_wall_ms()) is not None:
+            timer = min(timer, (slot_ms - self._wall_clock.now_ms()) / 1000)
+        return min(delay, max(timer, 0.001))
+
+    def _is_due(self) -> bool:
+        """Return whether there is content for an entry, even if it is only the time."""
+        machine, now_ms = self._replica.machine, self._cluster_clock.now_ms(self._round_at)
+        if self.batcher.due_ms <= now_ms:
+            return True
+        if self._engine.last_index > self._engine.applied_index:
+            # The entry in progress contains a time. Deadlines that are due are checked when it is
+            # applied.
+            return False
+        deadline_ms = machine.next_deadline_ms()
+        if deadline_ms is not None and (
+            deadline_ms <= now_ms or self._round_at - self._sealed_at >= self._settings.time_every
+        ):
+            return True
+        return machine.is_due_at(self._wall_clock.now_ms())
+
+
+class Scheduler:
+    """On the leader: computes the next slots that scheduled tasks request, and proposes them."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        requests: Requests,
+        *,
+        wall_clock: WallClock,
+        clock: Callable[[], float],
+    ) -> None:
+        self._replica = replica
+        self._requests = requests
+        self._wall_clock = wall_clock
+        self._clock = clock
+        # Slots that were requested up to this revision are computed, and stored or in progress.
+        self._revision = 0
+        self._again_at = 0.0
+
+    def restart(self) -> None:
+        """Consider all open requests again, because this node begins to lead."""
+        self._revision = 0
+
+    def step(self) -> None:
+        """Compute some of the requested slots.
+
+        A round computes only a few slots, and fewer if each takes long: for a cron that missed a
+        thousand slots, every one is examined. Each revision is processed once, because internal
+        commands are repeated until they are applied. Requests that are still open when no slot is
+        in progress are processed again.
+        """
+        now = self._clock()
+        until = now + _SLOTS_S_MAX
+        if now >= self._again_at and not self._requests.pending.internal:
+            self._again_at = now + _SLOTS_AGAIN_S
+            self._revision = 0
+        for wanted in self._replica.machine.tasks.wanting(self._revision, _SLOTS_PER_ROUND):
+            if self._requests.pending.internal >= _INTERNAL_MAX or self._clock() >= until:
+                return
+            self._revision = wanted.revision
+            try:
+                command = schedules.answer(wanted, self._wall_clock.now_ms())
+            except ValueError:
+                continue  # This node does not know the time zone; another leader may.
+            self._requests.issue(command)

@@ -1,0 +1,181 @@
+"""The local copy of the replicated state. The engine passes it entries, snapshots and members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+
+from coterie import errors
+from coterie.api.schema import levels
+from coterie.machine.kernel.entry import Origin, RequestOutcome
+from coterie.machine.machine import Machine
+from coterie.node import digests
+from coterie.node.clock import ClusterClock
+from coterie.node.digests import DIVERGED, Digests
+from coterie.node.garbage import dismantle
+from coterie.node.settings import Counters, NodeSettings
+from coterie.peers.admission import Admission
+from coterie.storage.backups import BackupInfo, BackupStream
+from coterie.storage.snapshots import DumpFailed
+from coterie.wire import batch, commands, snapshot
+from coterie.wire.cbor import WireError
+from coterie.wire.members import Members
+
+
+class Replica:
+    """The state machine of one node; implements the engine's `Application`.
+
+    Args:
+        clock: returns monotonic seconds.
+
+    Attributes:
+        machine: the state. A snapshot replaces it, so do not keep it beyond a round.
+        codec: encodes commands at the feature level of the state.
+        origin: node and start, as in the ids of this node's requests.
+        is_member: the members in force name this node and its data folder.
+        applied_at: when the last entry was applied.
+        backup_at_ms: wall time of the last backup that was sent completely.
+        on_entry: called with the position and the outcomes of each applied entry.
+        on_snapshot: called with the position of a snapshot that has replaced the state.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        admission: Admission,
+        counters: Counters,
+        clock: Callable[[], float],
+    ) -> None:
+        self.machine = Machine(settings.newest_level)
+        self.codec = commands.at(self.machine.level)
+        self.origin = Origin(admission.identity.node, admission.identity.boot)
+        self.is_member = False
+        self.cluster_clock = ClusterClock()
+        self.digests = Digests()
+        self.applied_at = clock()
+        self.backup_at_ms: int | None = None
+        self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
+            None
+        )
+        self.on_snapshot: Callable[[int], None] = lambda index: None
+        self._settings = settings
+        self._admission = admission
+        self._counters = counters
+        self._clock = clock
+        # Steps that free the states which snapshots have replaced.
+        self._dismantling: Iterator[bool] | None = None
+        self._backup: BackupStream | None = None
+        admission.levels = levels.LEAST, settings.newest_level
+
+    @property
+    def has_replaced_state(self) -> bool:
+        """Whether a state that a snapshot has replaced is still in memory."""
+        return self._dismantling is not None
+
+    def free_replaced_state(self) -> None:
+        """Free a small part of such a state."""
+        if self._dismantling is not None and not next(self._dismantling, False):
+            self._dismantling = None
+
+    def backup(self, *, term: int, wall_ms: int) -> BackupStream:
+        """Start a backup, whose header has this term and time.
+
+        The process copies the memory that changes meanwhile, so there is one at a time.
+
+        Raises:
+            Overloaded: another one is in progress, or there are too many files or processes.
+        """
+        if self._backup is not None and self._backup.is_running:
+            raise errors.Overloaded(
+                "another backup of this node is in progress; use another node, or wait"
+            )
+        info = BackupInfo(
+            cluster=self._admission.identity.cluster,
+            node=self._settings.node,
+            index=self.machine.index,
+            term=term,
+            last_token=self.machine.tokens.last,
+            level=self.machine.level,
+            wall_ms=wall_ms,
+            version=self._settings.version,
+        )
+
+        def on_sent() -> None:
+            self.backup_at_ms = wall_ms
+
+        try:
+            self._backup = BackupStream(info, self.dump, on_sent)
+        except DumpFailed as error:
+            raise errors.Overloaded(f"{error}; try again later") from error
+        return self._backup
+
+    # ---- called by the engine; see `Application`
+
+    @property
+    def level(self) -> int:
+        return self.machine.level
+
+    @property
+    def newest_level(self) -> int:
+        return self.machine.newest
+
+    def apply(self, index: int, payload: bytes) -> None:
+        self.applied_at = self._clock()
+        outcomes = self.machine.apply(index, batch.decode(payload, self.codec))
+        self._follow_level()
+        if index % digests.EVERY == 0:
+            self.digests.note(index, self.machine.digest)
+        self._counters.entries_applied += 1
+        self._counters.commands_applied += len(outcomes)
+        self.cluster_clock.see(self.applied_at, self.machine.now_ms)
+        self.on_entry(index, outcomes)
+
+    def skip(self, index: int) -> None:
+        self.machine.skip(index)
+
+    def apply_members(self, index: int, members: Members) -> None:
+        # Members are not part of the state.
+        self.machine.skip(index)
+        self._admission.removed = members.removed
+        self._admission.on_change()
+
+    def follow_members(self, members: Members | None, settled: Members | None) -> None:
+        admission, identity = self._admission, self._admission.identity
+        admission.members = members
+        if settled is not None:
+            admission.removed = settled.removed
+        ours = None if members is None else members.nodes.get(self._settings.node)
+        self.is_member = False
+        if ours is not None and ours.identity == identity.unique:
+            self.is_member = True
+            if ours.first_start > self.origin.boot:
+                # Requests of an earlier node with this name have lower numbers.
+                identity.raise_boot(ours.first_start)
+                self.origin = Origin(identity.node, identity.boot)
+        admission.on_change()
+
+    def dump(self) -> Iterable[bytes]:
+        if self.digests.is_diverged:
+            # After a restart, the last snapshot and the log may give the right state.
+            raise ValueError(DIVERGED)
+        return snapshot.encode(self.machine.dump())
+
+    def decode(self, chunks: Iterable[bytes]) -> Machine:
+        return Machine.load(snapshot.decode(chunks), self._settings.newest_level)
+
+    def load(self, index: int, machine: Machine) -> None:
+        self._dismantling = chain(self._dismantling or (), dismantle(self.machine))
+        self.machine = machine
+        self._follow_level()
+        if machine.index != index:
+            raise WireError(
+                f"the snapshot of entry {index} contains the state of entry {machine.index}"
+            )
+        self.digests.forget_own()
+        self.cluster_clock.see(self._clock(), machine.now_ms)
+        self.on_snapshot(index)
+
+    def _follow_level(self) -> None:
+        self._admission.level = level = self.machine.level
+        self.codec = commands.at(level)

@@ -1,0 +1,218 @@
+"""Leadership transfers: at the request of an operator, and away from a slow disk.
+
+Every round of a leader waits for its own disk, so a slow one delays all writes, even if a majority of
+the other nodes has stored them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from coterie.errors import CoterieError, NoLeader, Refused, Timeout
+from coterie.node.peers import Peers, Send
+from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed, ignore_reply
+from coterie.node.settings import Counters, NodeSettings
+from coterie.replication.engine import Engine
+from coterie.wire.frames import TransferRequest, TransferResponse
+
+logger = logging.getLogger(__name__)
+
+SLOW_SYNC_S: Final = 0.02
+"""A leader with faster syncs keeps its role."""
+SLOWER_BY: Final = 5
+"""So many times slower than the follower. The follower does not hand the role back, because its own
+disk would have to be slower by the same factor."""
+
+# A single stalled sync counts as no more than this.
+_INTERVAL_S_MAX: Final = 1.0
+
+# For the response of the leader, and for the election of the next one.
+_TIMEOUT_S: Final = 3.0
+
+_DETAILS: Final = {
+    "no_candidate": "no node is connected, running and sufficiently up to date to take over",
+    "transfer_running": "another leadership transfer is in progress",
+    "transfer_timed_out": "the target did not take over in time; this node remains the leader",
+    "not_leader": "the node is no longer the leader; try again",
+}
+
+
+class Transfers:
+    """The transfers that this node has requested or begun. Times are monotonic seconds.
+
+    Args:
+        request_ids: yields ids that no other start of this node uses.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        engine: Engine,
+        peers: Peers,
+        counters: Counters,
+        send: Send,
+        clock: Callable[[], float],
+        request_ids: Iterator[int],
+    ) -> None:
+        self.sync_times = SyncTimes(settings.slow_disk_after)
+        self._lag_max = settings.engine.transfer_lag_max
+        self._engine = engine
+        self._peers = peers
+        self._counters = counters
+        self._send = send
+        self._clock = clock
+        self._request_ids = request_ids
+        # Callbacks with their deadlines: of requests to the leader, by id, and of transfers by this node.
+        self._forwarded: dict[int, tuple[OnReply, float]] = {}
+        self._handed_over: list[tuple[OnReply, float]] = []
+
+    @property
+    def has_handed_over(self) -> bool:
+        """Whether this node has handed over its leadership, and waits for the new leader."""
+        return bool(self._handed_over)
+
+    def request(self, to: str | None, on_reply: OnReply) -> None:
+        """Transfer leadership to `to`, or to the best follower; reply when the new leader is known."""
+        engine, voters = self._engine, sorted(self._voters())
+        if to is not None and to not in voters:
+            detail = f'unknown node "{to}"; use one of {", ".join(voters)}'
+            error = Refused(detail, code="node_not_found", status=404, reason={"nodes": voters})
+            on_reply(RequestFailed(error))
+        elif to is not None and to == engine.leader:
+            on_reply(RequestAnswered(None, engine.applied_index))
+        elif engine.is_leader:
+            self._begin(to, on_reply)
+        elif engine.leader is None:
+            on_reply(RequestFailed(NoLeader("no leader, so leadership cannot be transferred")))
+        else:
+            request_id = next(self._request_ids)
+            self._forwarded[request_id] = on_reply, self._clock() + _TIMEOUT_S
+            self._send(engine.leader, TransferRequest(request_id, to))
+
+    def on_request(self, peer: str, request: TransferRequest, now: float) -> None:
+        """Carry out the request of a peer."""
+
+        def on_reply(reply: Reply) -> None:
+            error = reply.error.code if isinstance(reply, RequestFailed) else None
+            self._send(peer, TransferResponse(request.id, self._engine.leader, error))
+
+        if self._engine.is_leader:
+            self._begin(request.to, on_reply)
+        else:
+            self._send(peer, TransferResponse(request.id, self._engine.leader, "not_leader"))
+
+    def on_response(self, peer: str, response: TransferResponse, now: float) -> None:
+        """Pass the response of the leader on to the operator."""
+        if response.id not in self._forwarded:
+            return
+        on_reply, _ = self._forwarded.pop(response.id)
+        if response.error is None:
+            on_reply(RequestAnswered(None, self._engine.applied_index))
+        else:
+            on_reply(RequestFailed(_refusal(response.error)))
+
+    def on_new_leader(self) -> None:
+        """Complete the transfers of this node."""
+        handed_over, self._handed_over = self._handed_over, []
+        for on_reply, _ in handed_over:
+            on_reply(RequestAnswered(None, self._engine.applied_index))
+
+    def sweep(self, now: float) -> None:
+        """Fail transfers that take too long."""
+        for request_id, (on_reply, deadline) in list(self._forwarded.items()):
+            if now >= deadline:
+                del self._forwarded[request_id]
+                on_reply(RequestFailed(Timeout("no response from the leader")))
+        late = [one for one in self._handed_over if now >= one[1]]
+        if late:
+            self._handed_over = [one for one in self._handed_over if now < one[1]]
+            for on_reply, _ in late:
+                on_reply(RequestFailed(Timeout("no new leader was found in time")))
+
+    def check_disk(self, now: float, *, leads: bool) -> None:
+        """Measure the syncs. A leader hands over to a follower whose disk is much faster."""
+        interval_s = self.sync_times.measure(now, self._counters.syncs, self._counters.sync_seconds)
+        if not leads:
+            return
+        peers = {
+            peer: sync_s
+            for peer, sync_s in self._peers.sync_times().items()
+            if peer in self._voters() and (self._engine.lag_of(peer) or 0) <= self._lag_max
+        }
+        to = self.sync_times.faster_peer(interval_s, peers)
+        if to is not None:
+            fields = {"to": to, "sync_ms": int(self.sync_times.mean_s * 1000)}
+            fields |= {"its_sync_ms": int(peers[to] * 1000), "term": self._engine.term}
+            logger.warning("slow disk: transferring leadership", extra=fields)
+            self._begin(to, ignore_reply)
+
+    def _voters(self) -> tuple[str, ...]:
+        members = self._engine.members
+        return () if members is None else members.voters
+
+    def _begin(self, to: str | None, on_reply: OnReply) -> None:
+        def on_done(error: str | None) -> None:
+            if error is None:
+                self._handed_over.append((on_reply, self._clock() + _TIMEOUT_S))
+            else:
+                on_reply(RequestFailed(_refusal(error)))
+
+        self._engine.transfer(to, on_done)
+
+
+def _refusal(code: str) -> CoterieError:
+    detail = _DETAILS.get(code, "the leadership transfer failed")
+    error = Refused(detail, code=code, status=409, reason={})
+    error.retryable = True
+    return error
+
+
+class SyncTimes:
+    """The average duration of syncs of one node.
+
+    Args:
+        slow_for: a leader hands over after its disk was slow for this time in seconds, not counting
+            times without writes.
+
+    Attributes:
+        mean_s: of the last interval with syncs; 0 if there was none.
+    """
+
+    def __init__(self, slow_for: float) -> None:
+        self._slow_for = slow_for
+        self.mean_s = 0.0
+        self._slow_s = 0.0
+        self._last = 0.0, 0, 0.0
+
+    def measure(self, now: float, syncs: int, seconds: float) -> float:
+        """End an interval, and return how much of it counts for `faster_peer`.
+
+        Args:
+            syncs, seconds: number and duration of all syncs since the start of the node.
+        """
+        at, syncs_before, seconds_before = self._last
+        self._last = now, syncs, seconds
+        if syncs == syncs_before:
+            return 0.0
+        self.mean_s = (seconds - seconds_before) / (syncs - syncs_before)
+        return min(now - at, _INTERVAL_S_MAX)
+
+    def faster_peer(self, interval_s: float, peers: Mapping[str, float]) -> str | None:
+        """Return the follower that should lead instead of this node, if there is one.
+
+        Args:
+            interval_s: returned by `measure`.
+            peers: average duration of syncs of the followers that can take over; 0 if unknown.
+        """
+        known = [(mean_s, name) for name, mean_s in peers.items() if mean_s > 0]
+        if not known or self.mean_s < max(SLOW_SYNC_S, SLOWER_BY * min(known)[0]):
+            self._slow_s = 0.0
+            return None
+        self._slow_s += interval_s
+        if self._slow_s < self._slow_for:
+            return None
+        self._slow_s = 0.0
+        return min(known)[1]
