@@ -12,7 +12,7 @@ import secrets
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import structlog
 
 from coterie.api.schema.levels import LevelNotSupported
-from coterie.config.certificates import EXPIRES_SOON_S, Certificates, load_all, validity_text
+from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.config.secrets import Secrets
 from coterie.config.settings import FRONTS, Config, ConfigError
 from coterie.config.values import Address, reason_of
@@ -34,6 +34,7 @@ from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import available_bytes, used_bytes
+from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
@@ -126,87 +127,92 @@ def _run(main: Coroutine[Any, Any, int]) -> int:
 
 
 async def _serve(config: Config, disk: OsDisk) -> int:
-    loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopping.set)
-    identity = Identity.open(
-        disk, cluster=config.cluster, node=config.node, fresh_unique=secrets.token_hex(16)
-    )
-    certificates = load_all(config)
-    peers, clients = certificates.get("tls_cert"), certificates.get("http_tls_cert")
-    known = Secrets(config)
-    memory_max = config.memory_max or available_bytes() // 2
-    collector = Collector()
-    collector.take_over()
-    driver = Driver(
-        _settings(config),
-        identity=identity,
-        disk=disk,
-        dumper=ForkDumper,
-        listen=(config.listen.host, config.listen.port),
-        connect_to={address: str(proxy) for address, proxy in config.connect_to.items()},
-        secrets=known.keys,
-        on_fatal=_die,
-        rng=random.Random(secrets.randbits(64)),
-        memory=lambda size: used_bytes(size) / memory_max,
-        storage=lambda engine: measure_storage(engine, config.data),
-        ssl_server=None if peers is None else peers.server,
-        ssl_client=None if peers is None else peers.client,
-    )
-    issuers = _jwt_issuers(config)
-    principals = Principals(known.keys, is_on=config.access, issuers=issuers)
-    otel = _otel_exporter(config)
-    gateway = Gateway(
-        driver.node,
-        GatewaySettings(
-            requests_max=config.requests_max,
-            request_timeout_ms=config.request_timeout_ms,
-            hosts=_hosts(config),
-            room_keys=_room_keys(config, known),
-            principals=principals,
-            otel=otel,
-        ),
-    )
-    engine = driver.node.engine
-    gateway.metrics.watch(lambda: metrics.storage_metrics(engine, config.data))
-    if certificates:
-        gateway.metrics.watch(lambda: metrics.certificate_metrics(certificates))
-
-    def sign_in(token: str) -> NodeClient:
-        """Return the client of a PostgreSQL user, whose password is an access token."""
-        authorization = f"Bearer {token}"
-        own = FrontGuard(driver.node, lambda access: principals.find(access, authorization).rights)
-        own(None, "", "")
-        return NodeClient(driver.node, guard=own, kind=registry.KINDS["postgres"])
-
-    guard = FrontGuard(driver.node, lambda access: rights_of(access, [config.front_role]))
-    fronts = registry.create_fronts(
-        config,
-        FrontContext(
-            node=driver.node,
-            client=NodeClient(driver.node, guard=guard if config.access else None),
-            sign_in=sign_in if config.access else None,
-            clock=monotonic,
-            wall_ms=wall_ms,
-            random_bytes=secrets.token_bytes,
-            version=__version__,
-            secrets=known.keys,
-            hosts=_hosts(config),
-        ),
-    )
-    tls = None if clients is None else clients.server
-    exporting = None if otel is None else loop.create_task(otel.run(gateway.metrics))
+        asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+    app = App(config, disk)
     try:
+        await app.start()
+        await app.run(stopping)
+        log.info("stopping", node=config.node)
+        await app.drain()
+    finally:
+        await app.stop()
+    log.info("stopped", node=config.node)
+    return 0
+
+
+class App:
+    """The node, the gateway and the fronts of one process. Create it in the running event loop."""
+
+    def __init__(self, config: Config, disk: OsDisk) -> None:
+        self._config = config
+        identity = Identity.open(
+            disk, cluster=config.cluster, node=config.node, fresh_unique=secrets.token_hex(16)
+        )
+        self._certificates = load_all(config)
+        self._secrets = Secrets(config)
+        self._collector = Collector()
+        self._collector.take_over()
+        memory_max = config.memory_max or available_bytes() // 2
+        peer_tls = self._certificates.get("tls_cert")
+        self._driver = Driver(
+            _settings(config),
+            identity=identity,
+            disk=disk,
+            dumper=ForkDumper,
+            listen=(config.listen.host, config.listen.port),
+            connect_to={address: str(proxy) for address, proxy in config.connect_to.items()},
+            secrets=self._secrets.keys,
+            on_fatal=_die,
+            rng=random.Random(secrets.randbits(64)),
+            memory=lambda size: used_bytes(size) / memory_max,
+            storage=lambda engine: measure_storage(engine, config.data),
+            ssl_server=None if peer_tls is None else peer_tls.server,
+            ssl_client=None if peer_tls is None else peer_tls.client,
+        )
+        self._node = node = self._driver.node
+        self._issuers = _jwt_issuers(config)
+        principals = Principals(self._secrets.keys, is_on=config.access, issuers=self._issuers)
+        self._otel = _otel_exporter(config)
+        self._exporting: asyncio.Task[None] | None = None
+        self._gateway = Gateway(
+            node,
+            GatewaySettings(
+                requests_max=config.requests_max,
+                request_timeout_ms=config.request_timeout_ms,
+                hosts=_hosts(config),
+                room_keys=_room_keys(config, self._secrets),
+                principals=principals,
+                otel=self._otel,
+            ),
+        )
+        self._gateway.metrics.watch(lambda: metrics.storage_metrics(node.engine, config.data))
+        if self._certificates:
+            self._gateway.metrics.watch(lambda: metrics.certificate_metrics(self._certificates))
+        self._fronts = registry.create_fronts(
+            config, _front_context(config, node, principals, self._secrets)
+        )
+
+    async def start(self) -> None:
+        """Listen for clients, and then for peers.
+
+        Raises:
+            OSError: an address cannot be used; the message names its setting.
+        """
+        config, certificates = self._config, self._certificates.get("http_tls_cert")
+        tls = None if certificates is None else certificates.server
+        if self._otel is not None:
+            self._exporting = asyncio.create_task(self._otel.run(self._gateway.metrics))
         with _listening("http", config.http):
-            await gateway.start(config.http.host, config.http.port, tls)
+            await self._gateway.start(config.http.host, config.http.port, tls)
         for name, address in config.fronts.items():
             with _listening(FRONTS[name], address):
-                await fronts[name].start(
+                await self._fronts[name].start(
                     address.host, address.port, tls if config.front_tls else None
                 )
         with _listening("listen", config.listen):
-            await driver.start()
+            await self._driver.start()
         log.info(
             "serving",
             node=config.node,
@@ -214,56 +220,119 @@ async def _serve(config: Config, disk: OsDisk) -> int:
             version=__version__,
             http=config.advertise_http,
             fronts={name: str(address) for name, address in config.fronts.items()},
-            boot=identity.boot,
+            boot=self._node.identity.boot,
             pid=os.getpid(),
         )
-        hang_up = asyncio.Event()
-        loop.add_signal_handler(signal.SIGHUP, hang_up.set)
 
-        def on_secrets() -> None:
-            gateway.use_room_keys(_room_keys(config, known))
-
-        renewing = loop.create_task(
-            _keep_current(list(certificates.values()), known, issuers, on_secrets, hang_up)
-        )
-
-        def collect_old() -> None:
-            if not (engine.is_decoding or driver.node.replica.has_replaced_state):
-                collector.collect_old(driver.node.machine.counts().objects)
-
-        def note_expired() -> None:
-            driver.node.health.expired_certificates = tuple(
-                each.expiring
-                for each in certificates.values()
-                if each.expires_s <= wall_ms() / 1_000
-            )
-
-        apart: set[str] = set()
+    async def run(self, stopping: asyncio.Event) -> None:
+        """Do the periodic work of the process until `stopping` is set."""
+        reload = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload.set)
+        renewing = asyncio.create_task(self._keep_files_current(reload))
+        skewed: set[str] = set()
         await asyncio.gather(
-            _repeat(1.0, note_expired, stopping),
+            _repeat(1.0, self._note_expired, stopping),
             _repeat(
-                CLOCKS_S, lambda: log_skews(driver.node.wall_clock.skews_ms(), apart), stopping
+                CLOCKS_S, lambda: log_skews(self._node.wall_clock.skews_ms(), skewed), stopping
             ),
-            _repeat(1.0, collector.collect_young, stopping),
-            _repeat(15.0, collect_old, stopping),
+            _repeat(1.0, self._collector.collect_young, stopping),
+            _repeat(15.0, self._collect_old, stopping),
         )
         renewing.cancel()
-        log.info("stopping", node=config.node)
-        gateway.drain()
-        for front in fronts.values():
+
+    async def drain(self) -> None:
+        """Accept no new requests, hand over leadership, and wait for the requests in progress."""
+        self._gateway.drain()
+        for front in self._fronts.values():
             front.drain()
-        await driver.drain(config.drain_timeout_ms / 1000)
-    finally:
+        await self._driver.drain(self._config.drain_timeout_ms / 1000)
+
+    async def stop(self) -> None:
+        """Close all connections; also after `start` has failed."""
         # Stop the node first: it responds to all waiting requests. Then send these responses.
-        await driver.stop()
-        await asyncio.gather(
-            gateway.stop(grace_s=1.0), *(front.stop(grace_s=1.0) for front in fronts.values())
+        await self._driver.stop()
+        fronts = [front.stop(grace_s=1.0) for front in self._fronts.values()]
+        await asyncio.gather(self._gateway.stop(grace_s=1.0), *fronts)
+        if self._exporting is not None:
+            self._exporting.cancel()
+            await asyncio.wait([self._exporting])
+
+    def _collect_old(self) -> None:
+        node = self._node
+        # A second state in memory would look like garbage.
+        if not node.engine.is_decoding and not node.replica.has_replaced_state:
+            self._collector.collect_old(node.machine.counts().objects)
+
+    def _note_expired(self) -> None:
+        self._node.health.expired_certificates = tuple(
+            each.expiring
+            for each in self._certificates.values()
+            if each.expires_s <= wall_ms() / 1_000
         )
-    if exporting is not None:
-        exporting.cancel()
-        await asyncio.wait([exporting])
-    log.info("stopped", node=config.node)
-    return 0
+
+    async def _keep_files_current(self, reload: asyncio.Event) -> None:
+        """Load renewed secrets, keys and certificates, and log once a day if a certificate expires soon."""
+        certificates, known, issuers = self._certificates.values(), self._secrets, self._issuers
+        warned_s = dict.fromkeys(certificates, 0.0)
+        while True:
+            now_s = wall_ms() / 1_000
+            for each in certificates:
+                if each.expires_s - now_s < EXPIRES_SOON_S and now_s - warned_s[each] >= 86_400:
+                    warned_s[each] = now_s
+                    log.warning(
+                        "renew the certificate on every node; new files are loaded without a restart",
+                        setting=each.expiring,
+                        certificate=validity_text(each.expires_s, now_s),
+                    )
+            reload.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FILES_S):
+                    await reload.wait()
+            try:
+                if known.renew():
+                    self._gateway.use_room_keys(_room_keys(self._config, known))
+                    log.info("secrets loaded", accepted=len(known.keys))
+            except ConfigError as error:
+                log.error("the renewed secrets cannot be used", reason="; ".join(error.problems))
+            try:
+                if issuers is not None and issuers.renew():
+                    log.info("keys for JWTs loaded")
+            except ConfigError as error:
+                log.error(
+                    "the renewed keys for JWTs cannot be used", reason="; ".join(error.problems)
+                )
+            for each in certificates:
+                try:
+                    if each.renew():
+                        warned_s[each] = 0.0
+                        log.info("certificate loaded", expires_s=int(each.expires_s))
+                except ConfigError as error:
+                    reason = "; ".join(error.problems)
+                    log.error("the renewed certificate cannot be used", reason=reason)
+
+
+def _front_context(
+    config: Config, node: NodeApi, principals: Principals, known: Secrets
+) -> FrontContext:
+    def sign_in(token: str) -> NodeClient:
+        """Return the client of a PostgreSQL user, whose password is an access token."""
+        authorization = f"Bearer {token}"
+        guard = FrontGuard(node, lambda access: principals.find(access, authorization).rights)
+        guard(None, "", "")
+        return NodeClient(node, guard=guard, kind=registry.KINDS["postgres"])
+
+    guard = FrontGuard(node, lambda access: rights_of(access, [config.front_role]))
+    return FrontContext(
+        node=node,
+        client=NodeClient(node, guard=guard if config.access else None),
+        sign_in=sign_in if config.access else None,
+        clock=monotonic,
+        wall_ms=wall_ms,
+        random_bytes=secrets.token_bytes,
+        version=__version__,
+        secrets=known.keys,
+        hosts=_hosts(config),
+    )
 
 
 @contextmanager
@@ -272,12 +341,12 @@ def _listening(setting: str, address: Address) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        cure = {
+        hint = {
             errno.EADDRINUSE: "stop the other process, or choose another port",
             errno.EADDRNOTAVAIL: "it is not an address of this machine; correct it",
             errno.EACCES: "ports below 1024 require privileges; choose a higher one",
         }.get(error.errno or 0, "correct it")
-        why = f"{setting}: cannot listen on {address}: {reason_of(error)}; {cure}"
+        why = f"{setting}: cannot listen on {address}: {reason_of(error)}; {hint}"
         raise OSError(why) from error
 
 
@@ -342,8 +411,8 @@ def _jwt_issuers(config: Config) -> JwtIssuers | None:
     try:
         from coterie.gateway.auth.jwts import JwtIssuers
     except ImportError as error:
-        cure = "install them with: pip install 'coterie[jwt]'"
-        raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {cure}"]) from error
+        hint = "install them with: pip install 'coterie[jwt]'"
+        raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {hint}"]) from error
     return JwtIssuers(config.jwt_issuers, config.jwt_audience, config.jwt_keys)
 
 
@@ -353,8 +422,8 @@ def _otel_exporter(config: Config) -> Exporter | None:
     try:
         from coterie.telemetry.otel import Exporter
     except ImportError as error:
-        cure = "install it with: pip install 'coterie[otel]'"
-        raise ConfigError([f"otel_endpoint: needs the OpenTelemetry SDK; {cure}"]) from error
+        hint = "install it with: pip install 'coterie[otel]'"
+        raise ConfigError([f"otel_endpoint: needs the OpenTelemetry SDK; {hint}"]) from error
     service = {
         "service.name": "coterie",
         "service.namespace": config.cluster,
@@ -372,69 +441,25 @@ async def _repeat(seconds: float, step: Callable[[], None], stopping: asyncio.Ev
                 await stopping.wait()
 
 
-def log_skews(skews_ms: Mapping[str, int], apart: set[str]) -> None:
+def log_skews(skews_ms: Mapping[str, int], skewed: set[str]) -> None:
     """Log when the wall clock of a peer starts to differ from this node's, and when they agree
     again.
 
     Args:
         skews_ms: by peer, how far its clock is ahead of this node's.
-        apart: peers whose clocks differed at the last call; it is updated.
+        skewed: peers whose clocks differed at the last call; it is updated.
     """
     for peer, skew_ms in skews_ms.items():
-        if abs(skew_ms) > SKEW_MS_MAX and peer not in apart:
-            apart.add(peer)
+        if abs(skew_ms) > SKEW_MS_MAX and peer not in skewed:
+            skewed.add(peer)
             log.warning(
                 "wall clocks differ: configure NTP, or schedules run at the wrong time",
                 peer=peer,
                 peer_ahead_s=skew_ms / 1_000,
             )
-        elif abs(skew_ms) <= SKEW_MS_MAX and peer in apart:
-            apart.remove(peer)
+        elif abs(skew_ms) <= SKEW_MS_MAX and peer in skewed:
+            skewed.remove(peer)
             log.info("wall clocks agree again", peer=peer)
-
-
-async def _keep_current(
-    certificates: Sequence[Certificates],
-    known: Secrets,
-    issuers: JwtIssuers | None,
-    on_secrets: Callable[[], None],
-    hang_up: asyncio.Event,
-) -> None:
-    """Load renewed secrets, keys and certificates, and log once a day if a certificate expires soon."""
-    warned_s = dict.fromkeys(certificates, 0.0)
-    while True:
-        now_s = wall_ms() / 1_000
-        for each in certificates:
-            if each.expires_s - now_s < EXPIRES_SOON_S and now_s - warned_s[each] >= 86_400:
-                warned_s[each] = now_s
-                log.warning(
-                    "renew the certificate on every node; new files are loaded without a restart",
-                    setting=each.expiring,
-                    certificate=validity_text(each.expires_s, now_s),
-                )
-        hang_up.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FILES_S):
-                await hang_up.wait()
-        try:
-            if known.renew():
-                on_secrets()
-                log.info("secrets loaded", accepted=len(known.keys))
-        except ConfigError as error:
-            log.error("the renewed secrets cannot be used", reason="; ".join(error.problems))
-        try:
-            if issuers is not None and issuers.renew():
-                log.info("keys for JWTs loaded")
-        except ConfigError as error:
-            log.error("the renewed keys for JWTs cannot be used", reason="; ".join(error.problems))
-        for each in certificates:
-            try:
-                if each.renew():
-                    warned_s[each] = 0.0
-                    log.info("certificate loaded", expires_s=int(each.expires_s))
-            except ConfigError as error:
-                reason = "; ".join(error.problems)
-                log.error("the renewed certificate cannot be used", reason=reason)
 
 
 def _die(error: BaseException) -> None:
