@@ -389,7 +389,7 @@ class Model:
             old.ack = group.ack
         if old is not None and old.boot == boot:
             old.undelivered = {
-                seq: index for seq, index in old.undelivered.items() if index > group.heard
+                seq: index for seq, index in old.undelivered.items() if index > group.delivered
             }
             old.responses = {
                 seq: response

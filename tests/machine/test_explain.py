@@ -55,7 +55,7 @@ def test_a_circle_of_locks_is_likely() -> None:
     drive = Drive()
     ann, bob, cid, dan = drive.open(9999, 9999, 9999, 9999)
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "c"), (cid, "c", "a"))
-    circle = explained(drive, bob).circle
+    circle = explained(drive, bob).cycle
     assert circle == WaitCycle(
         True,
         (
@@ -65,7 +65,7 @@ def test_a_circle_of_locks_is_likely() -> None:
         ),
     )
     drive.one(AcquireLock(dan, "a", wait_ms=9000))
-    found = explained(drive, dan).circle
+    found = explained(drive, dan).cycle
     assert found is not None
     assert found.is_likely
     assert dan not in [edge.session for edge in found.edges]
@@ -77,7 +77,7 @@ def test_a_chain_is_not_a_cycle() -> None:
     ann, bob, cid = drive.open(9999, 9999, 9999)
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "c"))
     drive.one(AcquireLock(cid, "d"))
-    assert explained(drive, ann).circle is None
+    assert explained(drive, ann).cycle is None
 
 
 def test_one_of_two_sharers_in_the_circle_is_enough() -> None:
@@ -88,9 +88,9 @@ def test_one_of_two_sharers_in_the_circle_is_enough() -> None:
     drive.one(AcquireLock(bob, "s", shared=True))
     drive.one(AcquireLock(cid, "s", shared=True))
     drive.one(AcquireLock(ann, "s", wait_ms=9000))
-    assert explained(drive, ann).circle is None
+    assert explained(drive, ann).cycle is None
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = explained(drive, ann).circle
+    circle = explained(drive, ann).cycle
     assert circle is not None
     assert circle.is_likely
 
@@ -102,15 +102,15 @@ def test_only_real_waits_are_a_deadlock() -> None:
     drive.one(AcquireLock(ann, "s", shared=True))
     drive.one(AcquireLock(bob, "b"))
     drive.one(AcquireLock(bob, "s", wait_ms=9000))
-    assert explained(drive, ann, ("lock", "s")).circle is None
-    assert explained(drive, ann, ("lock", "b")).circle is None
+    assert explained(drive, ann, ("lock", "s")).cycle is None
+    assert explained(drive, ann, ("lock", "b")).cycle is None
     drive.one(AcquireLock(ann, "b", wait_ms=9000))
     for session, name in ((ann, "s"), (ann, "b"), (cid, "s"), (cid, "b")):
-        circle = explained(drive, session, ("lock", name)).circle
+        circle = explained(drive, session, ("lock", name)).cycle
         assert circle is not None
         assert circle.is_likely
         assert {edge.session for edge in circle.edges} == {ann, bob}
-    assert explained(drive, dan, ("lock", "free")).circle is None
+    assert explained(drive, dan, ("lock", "free")).cycle is None
 
 
 def test_units_may_come_from_any_holder() -> None:
@@ -121,11 +121,11 @@ def test_units_may_come_from_any_holder() -> None:
     drive.ask(AcquireSemaphore(bob, "s"), AcquireSemaphore(cid, "s"), AcquireLock(ann, "a"))
     drive.one(AcquireSemaphore(ann, "s", wait_ms=9000))
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = explained(drive, ann).circle
+    circle = explained(drive, ann).cycle
     assert circle is not None
     assert not circle.is_likely
     drive.one(AcquireLock(cid, "a", wait_ms=9000))
-    circle = explained(drive, ann).circle
+    circle = explained(drive, ann).cycle
     assert circle is not None
     assert circle.is_likely
 
@@ -138,10 +138,10 @@ def test_a_waiter_for_several_locks_needs_all_of_them() -> None:
     drive.one(AcquireLock(bob, "b"))
     drive.one(AcquireLock(cid, "c"))
     drive.one(AcquireLocks(ann, (("b", False), ("c", False)), wait_ms=9000))
-    assert explained(drive, ann).circle is None
+    assert explained(drive, ann).cycle is None
     assert [want.name for want in explained(drive, ann).wants] == ["b", "c"]
     drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    circle = explained(drive, ann).circle
+    circle = explained(drive, ann).cycle
     assert circle == WaitCycle(True, (Edge(ann, "lock", "b", bob), Edge(bob, "lock", "a", ann)))
 
 
@@ -152,7 +152,7 @@ def test_a_session_with_two_separate_waits_may_continue_with_either() -> None:
     hold_and_wait(drive, (ann, "a", "b"), (bob, "b", "a"))
     drive.one(AcquireLock(cid, "c"))
     drive.one(AcquireLock(ann, "c", wait_ms=9000))
-    circle = explained(drive, ann).circle
+    circle = explained(drive, ann).cycle
     assert circle is not None
     assert not circle.is_likely
 
@@ -283,7 +283,7 @@ def test_an_explanation_beyond_a_limit_is_marked_as_incomplete(
     monkeypatch.setattr(module, bound, most)
     found = explained(drive, ann)
     assert not found.is_complete
-    assert found.circle is None or not found.circle.is_likely
+    assert found.cycle is None or not found.cycle.is_likely
 
 
 @pytest.mark.parametrize("number", range(scaled(6)))
@@ -308,8 +308,8 @@ def test_every_state_can_be_explained_without_changing_it(number: int, seed: int
             assert found is not None
             waits = {(wait.kind, wait.name): wait.position for wait in info.waits}
             assert {(want.kind, want.name): want.position for want in found.wants} == waits
-            if found.circle is not None and found.circle.is_likely:
-                edges = found.circle.edges
+            if found.cycle is not None and found.cycle.is_likely:
+                edges = found.cycle.edges
                 for edge, following in zip(edges, (*edges[1:], edges[0]), strict=True):
                     assert edge.blocked_by == following.session
                     owner = machine.sessions.view(edge.session, machine.now_ms)

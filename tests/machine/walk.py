@@ -39,7 +39,7 @@ class NodeState:
         self.boot = 1
         self.seq = 0
         self.ack = 1
-        self.heard = 0
+        self.delivered = 0
         self.open: dict[int, LogRequest] = {}
         self.parked: set[int] = set()
 
@@ -133,8 +133,8 @@ class Walk:
         elif rng.random() < 0.02:
             asker.ack = max(asker.ack, asker.seq - 1)
         if rng.random() < 0.3:
-            asker.heard = self.index
-        return Group(Origin(node, boot), asker.ack, tuple(requests), asker.heard)
+            asker.delivered = self.index
+        return Group(Origin(node, boot), asker.ack, tuple(requests), asker.delivered)
 
     def request(self, asker: NodeState) -> LogRequest:
         """Return a new request of a node, or a client's repeat with the same key."""

@@ -34,7 +34,7 @@ from coterie.peers.transport import (
     Transport,
     TransportTimeouts,
 )
-from coterie.wire.members import FormerPlace
+from coterie.wire.members import FormerAddress
 from tests.peers.introductions import SECRET, admission, members_of
 from tests.polling import until
 
@@ -984,7 +984,9 @@ async def test_a_probe_of_a_former_address_leaves_no_trace(
     met: list[PeerHello] = []
     with bound() as unused, caplog.at_level(logging.INFO, "coterie"):
         used = bound()
-        places = [FormerPlace("n2", f"127.0.0.1:{address(at)[1]}", "old") for at in (unused, used)]
+        places = [
+            FormerAddress("n2", f"127.0.0.1:{address(at)[1]}", "old") for at in (unused, used)
+        ]
         member, empty = Node("n1", bound(), {}, pace=HASTY), Node(user, used, {}, pace=HASTY)
         member.admission.members = replace(members_of("n1"), former=tuple(places))
         meet = empty.admission.meet

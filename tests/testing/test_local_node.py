@@ -63,7 +63,7 @@ def test_without_a_wall_clock_schedules_stay_unanswered() -> None:
     """For tests that compute them themselves."""
     node = LocalNode()
     node.carry_out(PutTasks("reports", (MINUTELY,)))
-    assert len(node.machine.tasks.wanting()) == 1
+    assert len(node.machine.tasks.slot_requests()) == 1
     assert node.wall_ms() == 0
 
 

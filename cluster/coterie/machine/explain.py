@@ -100,13 +100,13 @@ class Explanation(NamedTuple):
 
     Attributes:
         wants: the objects that it waits for, or the one that the client asked about.
-        circle: a cycle that blocks the session; None if none was found.
+        cycle: a cycle that blocks the session; None if none was found.
         looked_at: number of sessions that were examined.
         is_complete: no limit was reached.
     """
 
     wants: tuple[WantedObject, ...]
-    circle: WaitCycle | None
+    cycle: WaitCycle | None
     looked_at: int
     is_complete: bool
 
@@ -134,7 +134,7 @@ def explain(
     graph = _Graph(core, SESSIONS_MAX)
     graph.look(session_id, about)
     is_complete = graph.is_complete and len(entries) <= BLOCKERS_SHOWN_MAX
-    return Explanation(tuple(wants), graph.circle(session_id), len(graph.waits), is_complete)
+    return Explanation(tuple(wants), graph.cycle(session_id), len(graph.waits), is_complete)
 
 
 def want_of(core: Core, session: Session, kind: str, name: str, now_ms: int) -> WantedObject:
@@ -161,7 +161,7 @@ def deadlocks(core: Core) -> tuple[list[WaitCycle], bool]:
         graph.look(start, None)
         is_complete &= graph.is_complete
         steps -= graph.work
-        cycle = graph.circle(start)
+        cycle = graph.cycle(start)
         if cycle is not None and in_cycles.isdisjoint(edge.session for edge in cycle.edges):
             cycles.append(cycle)
             in_cycles.update(edge.session for edge in cycle.edges)
@@ -307,7 +307,7 @@ class _Graph:
 
     @property
     def work(self) -> int:
-        """Steps of `look` so far, and those that `circle` can take."""
+        """Steps of `look` so far, and those that `cycle` can take."""
         return STEPS_MAX - self._steps + len(self.waits) * (10 + len(self.waits) // 2)
 
     def look(self, start: str, about: tuple[str, str] | None) -> None:
@@ -344,7 +344,7 @@ class _Graph:
             for wait in waits:
                 follow(wait, session)
 
-    def circle(self, start: str) -> WaitCycle | None:
+    def cycle(self, start: str) -> WaitCycle | None:
         """Return a cycle that blocks a session, preferably a likely deadlock."""
         stuck = dict.fromkeys(session for session, waits in self.waits.items() if waits)
         # The limits on sessions and blockers also limit the cost of this loop.

@@ -73,7 +73,7 @@ class Batcher:
         self._entry_work_max = entry_work_max
         self._entry_bytes_max = entry_bytes_max
         self._urgent, self._ordinary, self._large = self._queues = _Queue(), _Queue(), _Queue()
-        # `ack` and `heard` by origin.
+        # `ack` and `delivered` by origin.
         self._acks: dict[Origin, tuple[int, int]] = {}
         # The last acknowledgement stored: consecutive requests often have the same origin.
         self._noted: tuple[Origin, int, int] | None = None
@@ -96,7 +96,7 @@ class Batcher:
         if self._pause_ends_ms == math.inf and entry_ms >= self._large_ms:
             self._pause_ends_ms = now_ms + min(_PAUSE * (now_ms - self._large_ms), _PAUSE_MS_MAX)
 
-    def add(self, origin: Origin, ack: int, request: ForwardedRequest, heard: int = 0) -> bool:
+    def add(self, origin: Origin, ack: int, request: ForwardedRequest, delivered: int = 0) -> bool:
         """Queue one request. Return False if the queue is full; the request certainly does not
         happen.
         """
@@ -117,10 +117,10 @@ class Batcher:
         queue.requests.append((origin, request, size))
         queue.bytes += size
         noted = self._noted
-        if noted is None or noted[0] is not origin or noted[1] != ack or noted[2] != heard:
-            self._noted = origin, ack, heard
+        if noted is None or noted[0] is not origin or noted[1] != ack or noted[2] != delivered:
+            self._noted = origin, ack, delivered
             known = self._acks.get(origin, (0, 0))
-            self._acks[origin] = max(ack, known[0]), max(heard, known[1])
+            self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
         return True
 
     def seal(self, now_ms: int, wall_ms: int) -> tuple[bytes, int]:
@@ -157,8 +157,8 @@ class Batcher:
             count += taken
         encoded = []
         for origin, group in groups.items():
-            ack, heard = self._acks.get(origin, (0, 0))
-            encoded.append(EncodedGroup(origin, ack, group, heard))
+            ack, delivered = self._acks.get(origin, (0, 0))
+            encoded.append(EncodedGroup(origin, ack, group, delivered))
         payload = batch.encode(now_ms, wall_ms, encoded)
         if not len(self):
             self._forget_acks()

@@ -22,7 +22,7 @@ from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission, Reason
 from coterie.replication.engine import Engine
 from coterie.wire.frames import MembersRequest, MembersResponse
-from coterie.wire.members import FormerPlace, Member, Members
+from coterie.wire.members import FormerAddress, Member, Members
 
 REMOVED_MAX = 100
 """Number of removed nodes that are remembered, to refuse them."""
@@ -146,7 +146,7 @@ def _left(members: Members, name: str) -> Members:
     member = members.nodes[name]
     if not member.identity:
         return members
-    place = FormerPlace(name, member.address, member.identity)
+    place = FormerAddress(name, member.address, member.identity)
     former = (*(other for other in members.former if other != place), place)
     return msgspec.structs.replace(members, former=former[-FORMER_MAX:])
 

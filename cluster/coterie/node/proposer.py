@@ -80,7 +80,7 @@ class Proposer:
         refused = [
             request.seq
             for request in forward.requests
-            if not self.batcher.add(origin, ack, request, forward.heard)
+            if not self.batcher.add(origin, ack, request, forward.delivered)
         ]
         if refused:
             self._send(peer, ForwardRefused(forward.boot, tuple(refused), errors.Overloaded.code))
@@ -181,7 +181,7 @@ class Scheduler:
         if now >= self._again_at and not self._requests.pending.internal:
             self._again_at = now + _SLOTS_AGAIN_S
             self._revision = 0
-        for wanted in self._replica.machine.tasks.wanting(self._revision, _SLOTS_PER_ROUND):
+        for wanted in self._replica.machine.tasks.slot_requests(self._revision, _SLOTS_PER_ROUND):
             if self._requests.pending.internal >= _INTERNAL_MAX or self._clock() >= until:
                 return
             self._revision = wanted.revision

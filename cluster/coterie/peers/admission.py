@@ -25,7 +25,7 @@ from coterie.wire.frames import (
     Status,
     VoteResponse,
 )
-from coterie.wire.members import FormerPlace, Members
+from coterie.wire.members import FormerAddress, Members
 
 FIELD_BYTES_MAX = 128
 """Maximum length of a cluster name, node name or identity in UTF-8."""
@@ -181,7 +181,7 @@ class Admission:
             revision=REVISION,
         )
 
-    def probe(self, place: FormerPlace) -> Probe:
+    def probe(self, place: FormerAddress) -> Probe:
         """Return a probe that stops an old copy at a former place."""
         seen = {place.identity: self._seen_of(place.identity)}
         return Probe(self.identity.cluster, self.node, self.secrets, seen)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
-from coterie.wire.members import FormerPlace, Members
+from coterie.wire.members import FormerAddress, Members
 
 Addresses: TypeAlias = Mapping[str, tuple[str, ...]]
 """The `host:port` addresses of each peer, in the order in which they are tried."""
@@ -34,7 +34,7 @@ def addresses_to_dial(
     return {name: addresses for name, addresses in found.items() if addresses}
 
 
-def places_to_probe(node: str, members: Members | None) -> list[FormerPlace]:
+def places_to_probe(node: str, members: Members | None) -> list[FormerAddress]:
     """Return the former places at which `node` looks for old copies.
 
     A copy from the time when its node was the only voter needs no peer to lead, and may dial none.

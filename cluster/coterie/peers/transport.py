@@ -40,7 +40,7 @@ from coterie.peers.handshake import (
     PeerSession,
 )
 from coterie.wire.frames import FRAME_BYTES_MAX
-from coterie.wire.members import FormerPlace, split_address
+from coterie.wire.members import FormerAddress, split_address
 
 logger = logging.getLogger(__name__)
 
@@ -207,7 +207,7 @@ class Transport:
         self._welcoming: dict[asyncio.Task[None], None] = {}
         self._pinging: asyncio.Task[None] | None = None
         self._dialling: dict[str, asyncio.Task[None]] = {}
-        self._probing: dict[FormerPlace, asyncio.Task[None]] = {}
+        self._probing: dict[FormerAddress, asyncio.Task[None]] = {}
         self._redial_now: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         self._unflushed: list[_Wire] = []
         self._flush_is_due = False
@@ -499,7 +499,7 @@ class Transport:
             except TimeoutError:
                 pass
 
-    async def _keep_probing(self, place: FormerPlace) -> None:
+    async def _keep_probing(self, place: FormerAddress) -> None:
         """Look for an old copy as often as for a peer that is down. No outcome is an error."""
         while True:
             await asyncio.sleep(self._pace.redial_max_s * (1 + self._rng.random()) / 2)

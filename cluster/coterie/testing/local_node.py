@@ -297,8 +297,8 @@ class LocalNode:
         unclaimed: dict[int, Outcome] = {}
         # If a parked request were acknowledged, it would leave its queue.
         ack = min((*self._waiting, *(request.seq for request in requests)), default=self._next_seq)
-        heard = self._index - 1
-        groups = (Group(Origin("n1", 1), ack, requests, heard),) if requests else ()
+        delivered = self._index - 1
+        groups = (Group(Origin("n1", 1), ack, requests, delivered),) if requests else ()
         for answer in self.machine.apply(
             self._index, LogEntry(self._time_ms, self.wall_ms(), groups)
         ):
@@ -321,7 +321,7 @@ class LocalNode:
         if self._wall_ahead_ms is None:
             return
         commands: list[Command] = []
-        for wanted in self.machine.tasks.wanting(self._slots_asked):
+        for wanted in self.machine.tasks.slot_requests(self._slots_asked):
             self._slots_asked = wanted.revision
             try:
                 commands.append(schedules.answer(wanted, self.wall_ms()))

@@ -4,7 +4,7 @@ The leader copies the encoded requests without decoding them; every node decodes
 applies the entry. A request that cannot be decoded is refused on every node in the same way, so it
 cannot stop a node. An invalid envelope raises an error, because no correct leader creates one.
 
-    [version, now_ms, wall_ms, [[node, boot, ack, [request, ...], heard], ...]]
+    [version, now_ms, wall_ms, [[node, boot, ack, [request, ...], delivered], ...]]
     request: [seq, body, key, fingerprint], and with a key the position that its node had applied
 """
 
@@ -37,7 +37,7 @@ class EncodedGroup(msgspec.Struct, frozen=True):
     origin: Origin
     ack: int
     requests: Sequence[ForwardedRequest]
-    heard: int = 0
+    delivered: int = 0
 
 
 class _Group(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -45,7 +45,7 @@ class _Group(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     boot: Count
     ack: Count
     requests: tuple[ForwardedRequest, ...]
-    heard: Count = 0
+    delivered: Count = 0
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -58,7 +58,8 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 def encode(now_ms: int, wall_ms: int, groups: Sequence[EncodedGroup] = ()) -> bytes:
     """Encode one entry. Without groups, it contains only the time."""
     rows = [
-        [*group.origin, group.ack, list(map(_row, group.requests)), group.heard] for group in groups
+        [*group.origin, group.ack, list(map(_row, group.requests)), group.delivered]
+        for group in groups
     ]
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
 
@@ -103,5 +104,5 @@ def _read(group: _Group, codec: commands.Codec) -> Group:
                 for request, command in zip(requests, found, strict=True)
             ]
         ),
-        group.heard,
+        group.delivered,
     )

@@ -168,13 +168,13 @@ class Forward(PeerMessage, frozen=True, tag=20):
     """Commands for the leader's log, from the node that received them. There is no response, except
     `ForwardRefused`.
 
-    `ack` and `heard`: see `Group`.
+    `ack` and `delivered`: see `Group`.
     """
 
     boot: Count
     ack: Count
     requests: tuple[ForwardedRequest, ...]
-    heard: Count = 0
+    delivered: Count = 0
 
 
 class ForwardRefused(PeerMessage, frozen=True, tag=21):

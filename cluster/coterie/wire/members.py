@@ -36,7 +36,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     first_start: Count = 0
 
 
-class FormerPlace(msgspec.Struct, frozen=True, array_like=True):
+class FormerAddress(msgspec.Struct, frozen=True, array_like=True):
     """An address that a data folder had before its node was removed, replaced or moved.
 
     An old copy of the folder may be started there.
@@ -62,7 +62,7 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
     nodes: dict[NodeName, Member]
     removed: tuple[Text, ...] = ()
     last_start: Count = 0
-    former: tuple[FormerPlace, ...] = ()
+    former: tuple[FormerAddress, ...] = ()
 
     @property
     def voters(self) -> tuple[str, ...]:

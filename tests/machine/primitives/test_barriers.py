@@ -126,7 +126,7 @@ def test_a_wait_to_leave_is_not_blocked_by_another_barrier() -> None:
     drive.ask(AcquireLock(c, "lock", wait_ms=1_000), leave(drive, a, 1_000))
     found = explain(drive.machine.core, a, 0)
     assert found is not None
-    assert found.circle is None
+    assert found.cycle is None
 
 
 def test_the_next_round_begins_when_the_last_one_is_over() -> None:

@@ -89,7 +89,7 @@ class WallDrive(Drive):
 
     def slot(self, slot_ms: int | None, jitter_ms: int = 0, missed: int = 0) -> Outcome:
         """Set the next slot of the only schedule that needs one."""
-        (wanted,) = self.machine.tasks.wanting()
+        (wanted,) = self.machine.tasks.slot_requests()
         return self.one(
             SetSlot(wanted.pool, wanted.task, wanted.revision, slot_ms, jitter_ms, missed)
         )
@@ -591,10 +591,10 @@ class TestSlots:
         drive.wall_ms = 1_000
         (session,) = drive.open(10**6)
         drive.ask(every())
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert (wanted.pool, wanted.task, wanted.after_ms) == ("p", "a", 1_000)
         assert drive.slot(2_000, 30) == SlotSet()
-        assert drive.machine.tasks.wanting() == []
+        assert drive.machine.tasks.slot_requests() == []
         assert drive.machine.next_wall_ms() == 2_030
         assert drive.work(session).share == 0
         drive.wall(2_029)
@@ -607,7 +607,7 @@ class TestSlots:
         drive = scheduled(ALLOW)
         drive.wall(2_000)
         drive.wall(500)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert wanted.after_ms == 2_000
         assert drive.slot(2_000) == SlotVoid()
         assert drive.slot(1_500) == SlotVoid()
@@ -621,7 +621,7 @@ class TestSlots:
         """Two leaders may have calculated one."""
         drive = WallDrive()
         drive.ask(every())
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         answer = SetSlot("p", "a", wanted.revision, 50)
         assert drive.one(answer) == SlotSet()
         assert drive.one(answer) == SlotVoid()
@@ -635,9 +635,9 @@ class TestSlots:
         drive = WallDrive()
         schedule = Schedule(1, 0, "", "", SKIP, 1, 0)
         drive.ask(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "cab")))
-        asked = drive.machine.tasks.wanting()
+        asked = drive.machine.tasks.slot_requests()
         assert [wanted.task for wanted in asked] == ["c", "a", "b"]
-        assert drive.machine.tasks.wanting(asked[0].revision, 1) == asked[1:2]
+        assert drive.machine.tasks.slot_requests(asked[0].revision, 1) == asked[1:2]
 
     def test_a_late_slot_is_missed(self) -> None:
         """If it is older than the catch-up window."""
@@ -655,7 +655,7 @@ class TestSlots:
         drive.wall_ms = 1_000
         schedule = Schedule(1_000, 0, "", "", SKIP, 100, 0)
         drive.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcde")))
-        asked = drive.machine.tasks.wanting()
+        asked = drive.machine.tasks.slot_requests()
         drive.ask(*(SetSlot(one.pool, one.task, one.revision, 2_000) for one in asked))
         fired = []
         for _ in range(3):
@@ -679,9 +679,9 @@ class TestSlots:
         drive = WallDrive()
         drive.ask(every())
         assert drive.slot(None) == SlotSet()
-        assert (drive.machine.tasks.wanting(), drive.task().state) == ([], "over")
+        assert (drive.machine.tasks.slot_requests(), drive.task().state) == ([], "over")
         drive.ask(every(every_ms=2_000))
-        assert (len(drive.machine.tasks.wanting()), drive.task().state) == (1, "scheduled")
+        assert (len(drive.machine.tasks.slot_requests()), drive.task().state) == (1, "scheduled")
 
     def test_a_finished_scheduled_task_remains(self) -> None:
         """It waits for its next slot."""
@@ -757,16 +757,16 @@ class TestManualRuns:
         drive.wall(9_000)
         assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
         assert drive.one(PauseTask("p", "a", False)) == TaskPaused("p", "a", False)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert wanted.after_ms == 9_000
         assert drive.task().missed == 0
 
     def test_a_repeated_pause_has_no_effect(self) -> None:
         drive = WallDrive()
         drive.ask(every())
-        before = drive.machine.tasks.wanting()
+        before = drive.machine.tasks.slot_requests()
         drive.ask(PauseTask("p", "a", False))
-        assert drive.machine.tasks.wanting() == before
+        assert drive.machine.tasks.slot_requests() == before
 
     def test_a_repeated_put_keeps_the_pause(self) -> None:
         """Unless it has another value."""
@@ -794,7 +794,7 @@ class TestChangeOfSchedule:
         drive.wall(2_000)
         drive.wall_ms = 500
         assert drive.one(every(every_ms=7_000)) == TasksPut("p", 0, 1, 0, 0, 1)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert (wanted.schedule.every_ms, wanted.after_ms) == (7_000, 2_000)
         assert drive.task().fired == 1
 
@@ -850,7 +850,7 @@ class TestSnapshot:
         assert plain(loaded) == plain(drive)
         assert loaded.machine.counts() == drive.machine.counts()
         assert loaded.machine.next_wall_ms() == drive.machine.next_wall_ms() == 2_005
-        assert loaded.machine.tasks.wanting() == drive.machine.tasks.wanting()
+        assert loaded.machine.tasks.slot_requests() == drive.machine.tasks.slot_requests()
         for step in (drive, loaded):
             step.wall(2_005)
             step.ask(PutTasks("q", (NewTask("n"),)), CloseSession("1-s"))

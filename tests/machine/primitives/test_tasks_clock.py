@@ -30,7 +30,7 @@ class Cluster(WallDrive):
         for second in range(seconds):
             self.wall_ms = wall_ms + second * 1_000
             self.at(self.machine.now_ms + 1_000)
-            for wanted in self.machine.tasks.wanting():
+            for wanted in self.machine.tasks.slot_requests():
                 self.one(schedules.answer(wanted, self.wall_ms))
             self.at(self.machine.now_ms)
             self.one(FinishTasks(None, "p", (("a", None),)))
@@ -109,7 +109,7 @@ class TestWrongClocks:
         cluster.one(PauseTask("p", "a", True))
         cluster.wall_ms = NOW
         cluster.ask(every(every_ms=30_000), PauseTask("p", "a", False))
-        (wanted,) = cluster.machine.tasks.wanting()
+        (wanted,) = cluster.machine.tasks.slot_requests()
         assert wanted.after_ms == NOW
 
     def test_a_slot_from_a_wrong_clock_is_discarded_after_the_correction(self) -> None:
@@ -117,9 +117,9 @@ class TestWrongClocks:
         cluster = Cluster()
         cluster.wall_ms = NOW
         cluster.one(every(every_ms=60_000))
-        (wanted,) = cluster.machine.tasks.wanting()
+        (wanted,) = cluster.machine.tasks.slot_requests()
         assert cluster.one(schedules.answer(wanted, NOW + HOUR)) == SlotVoid()
-        (again,) = cluster.machine.tasks.wanting()
+        (again,) = cluster.machine.tasks.slot_requests()
         assert (again.after_ms, again.revision > wanted.revision) == (NOW, True)
 
     def test_a_schedule_that_seemed_finished_continues(self) -> None:
@@ -129,7 +129,7 @@ class TestWrongClocks:
         drive.one(every())
         assert drive.slot(None) == SlotSet()
         drive.wall(NOW)
-        assert (drive.task().state, len(drive.machine.tasks.wanting())) == ("scheduled", 1)
+        assert (drive.task().state, len(drive.machine.tasks.slot_requests())) == ("scheduled", 1)
 
 
 class TestChangesAndPauses:
@@ -142,7 +142,7 @@ class TestChangesAndPauses:
         drive.wall(2_100)
         drive.one(every(every_ms=7_000))
         assert [run.slot_ms for run in drive.task().runs] == [2_000]
-        assert drive.machine.tasks.wanting()[0].after_ms == 2_100
+        assert drive.machine.tasks.slot_requests()[0].after_ms == 2_100
 
     def test_a_pause_during_the_jitter_loses_no_run(self) -> None:
         """It is assigned when the schedule is resumed."""

@@ -913,7 +913,7 @@ class Walk:
         if not self.sessions or rng.random() < 0.05:
             return OpenSession("s", rng.choice((50, 200, 1_000, 3_000)))
         pool, session = rng.choice(POOLS), rng.choice(self.sessions)
-        wanted = machine.tasks.wanting(0, 100)
+        wanted = machine.tasks.slot_requests(0, 100)
         if wanted and rng.random() < 0.25:
             return self.answer_to(rng.choice(wanted))
         if self.parked and rng.random() < 0.05:
@@ -1052,7 +1052,7 @@ def looks_alike(machine: Machine, model: Model) -> None:
                 (r.slot_ms, r.session, r.token, r.attempts, r.failures, model.state(r))
                 for r in model.runs_of(task)
             ]
-    wanted = [(w.pool, w.task, w.revision, w.after_ms) for w in tasks.wanting(0, 10**6)]
+    wanted = [(w.pool, w.task, w.revision, w.after_ms) for w in tasks.slot_requests(0, 10**6)]
     assert sorted(wanted) == sorted(
         (t.pool, t.id, t.revision, t.after_ms) for t in model.tasks if t.wants
     )

@@ -76,7 +76,7 @@ def lab(*tickets: str) -> tuple[Drive, str, list[str]]:
     return drive, provider, others
 
 
-def heard(drive: Drive) -> list[tuple[str, str | None, int]]:
+def events_of(drive: Drive) -> list[tuple[str, str | None, int]]:
     """Return the ticket events of the last entry as (what, session, token)."""
     events: list[Event] = drive.machine.core.events
     return [(e.what, e.session, e.token) for e in events if e.kind == "ticket"]
@@ -101,10 +101,10 @@ class TestIssue:
         assert drive.one(issue(provider, "t", b"new")) == TicketIssued(
             "lab", "t", provider, 6, False, None, a
         )
-        assert heard(drive) == [("changed", provider, 6)]
+        assert events_of(drive) == [("changed", provider, 6)]
         assert drive.one(claim(a)) == TicketClaimed("lab", "t", a, 20, provider, b"new", False)
         drive.ask(issue(provider, "t", b"new"))
-        assert heard(drive) == []
+        assert events_of(drive) == []
         info = drive.machine.tickets.view("lab", 0)
         assert info is not None
         assert [ticket.ticket for ticket in info.tickets] == ["t", "u"]
@@ -114,9 +114,9 @@ class TestIssue:
         drive, provider, (a, b, *_) = lab("t")
         drive.ask(claim(a))
         assert drive.one(issue(b, "t")) == TicketIssued("lab", "t", b, 21, False, provider, a)
-        assert heard(drive) == [("lost", provider, 6), ("issued", b, 21)]
+        assert events_of(drive) == [("lost", provider, 6), ("issued", b, 21)]
         drive.ask(CloseSession(provider))
-        assert heard(drive) == []
+        assert events_of(drive) == []
         assert drive.machine.tickets.check("lab", "t", 20) == (True, 20)
 
     def test_returns_to_the_previous_issuer(self) -> None:
@@ -124,7 +124,7 @@ class TestIssue:
         drive, provider, (a, b, *_) = lab()
         drive.ask(issue(provider, "t", b"old"), issue(a, "t", b"new"), claim(b))
         drive.ask(CloseSession(a))
-        assert [what for what, *_ in heard(drive)] == ["lost", "returned"]
+        assert [what for what, *_ in events_of(drive)] == ["lost", "returned"]
         info = drive.machine.tickets.ticket("lab", "t", 0)
         assert info is not None
         assert (info.issuer, info.data) == (provider, b"old")
@@ -211,7 +211,7 @@ class TestRevoke:
         drive.ask(claim(a))
         revoke = RevokeTicket(provider, "lab", "t")
         assert drive.one(revoke) == TicketRevoked("lab", "t", a)
-        assert heard(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
+        assert events_of(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
         assert drive.one(revoke) == ResourceNotFound("lab")
         assert drive.machine.tickets.view("lab", 0) is None
         info = drive.machine.sessions.view(a, 0)
@@ -362,7 +362,11 @@ class TestSessions:
         drive, provider, (a, *_) = lab("t", "u")
         drive.ask(claim(a))
         assert drive.ask(CloseSession(provider)) == [SessionClosed(provider)]
-        assert heard(drive) == [("lost", provider, 6), ("revoked", a, 20), ("lost", provider, 7)]
+        assert events_of(drive) == [
+            ("lost", provider, 6),
+            ("revoked", a, 20),
+            ("lost", provider, 7),
+        ]
         assert dict(drive.machine.core.events[2].more) == {"ticket": "t", "by": provider}
         assert len(drive.machine.tickets) == 0
         assert drive.one(claim(a)) == NoTicketFree("lab", None, 0, 0, None, 0, None, 0, 1)

@@ -150,7 +150,7 @@ def show(context: ReadContext, request: ParsedRequest) -> Explained:
     return Explained(
         session=session,
         wants=[_wanted(want, session, context) for want in found.wants],
-        deadlock=None if found.circle is None else _deadlock(found.circle, request.principal),
+        deadlock=None if found.cycle is None else _deadlock(found.cycle, request.principal),
         looked_at=found.looked_at,
         complete=found.is_complete,
     )

@@ -49,13 +49,13 @@ class Group(msgspec.Struct, frozen=True):
         ack: for all requests with smaller numbers, the origin has received the outcome, or knows that
             they wait. Their outcomes can be dropped.
         requests: in order of their numbers.
-        heard: log position up to which the origin has received the outcomes of waiting requests.
+        delivered: log position up to which the origin has received the outcomes of waiting requests.
     """
 
     origin: Origin
     ack: int
     requests: tuple[LogRequest, ...]
-    heard: int = 0
+    delivered: int = 0
 
 
 class LogEntry(msgspec.Struct, frozen=True):

@@ -192,7 +192,7 @@ class RequestMemory:
             return None, []
         if answers.ack < ack:
             _acknowledge(answers, ack)
-        _forget_delivered(answers, group.heard)
+        _forget_delivered(answers, group.delivered)
         return answers, []
 
     def answer(self, request: RequestId) -> Outcome | Parked | None:
@@ -346,12 +346,12 @@ def _acknowledge(answers: OriginOutcomes, ack: int) -> None:
             del by_seq[seq]
 
 
-def _forget_delivered(answers: OriginOutcomes, heard: int) -> None:
+def _forget_delivered(answers: OriginOutcomes, delivered: int) -> None:
     """Drop the outcomes of waits that the origin has received."""
     undelivered = answers.undelivered
     while undelivered:
         seq, index = next(iter(undelivered.items()))
-        if index > heard:
+        if index > delivered:
             return
         del undelivered[seq]
         if seq < answers.ack:

@@ -190,7 +190,7 @@ class Slots:
             slot_ms, timing.buffered_ms = timing.buffered_ms, None
             self._start(task, timing, slot_ms)
 
-    def wanting(self, after: int, limit: int) -> list[SlotRequest]:
+    def slot_requests(self, after: int, limit: int) -> list[SlotRequest]:
         """Return at most `limit` requests with a revision above `after`, in order."""
         revisions = self._requested.irange(minimum=after, inclusive=(False, True))
         return [self._requested[revision].wanted for revision in islice(revisions, limit)]

@@ -327,13 +327,13 @@ class Tasks(WallTimePrimitive):
             return SlotVoid()
         return SlotSet()
 
-    def wanting(self, after: int = 0, limit: int = 100) -> list[SlotRequest]:
+    def slot_requests(self, after: int = 0, limit: int = 100) -> list[SlotRequest]:
         """Return the requests for slots, oldest first. Each stays until its first `SetSlot`.
 
         Args:
             after: start after this revision; a newer request has a larger one.
         """
-        return self.slots.wanting(after, limit)
+        return self.slots.slot_requests(after, limit)
 
     # The interface of primitives.
 
