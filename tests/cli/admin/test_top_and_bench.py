@@ -14,13 +14,15 @@ PAGE = """# HELP a Something.
 a_total{x="1"} 2
 a_total{x="/v1/{name} \\"q\\"",y=""} 4.5
 b 1e3
-c{le="+Inf"} NaN-ish
 """
 
 
 def test_metrics_are_summed_over_their_labels() -> None:
-    """Invalid numbers are ignored."""
     assert totals(PAGE) == {"a_total": 6.5, "b": 1000.0}
+
+
+def test_the_page_of_another_server_has_no_metrics() -> None:
+    assert totals("<html>Bad Gateway</html>") == {}
 
 
 def test_a_rate_needs_two_samples() -> None:

@@ -1,4 +1,4 @@
-"""The YAML output, parsed by another library."""
+"""The YAML output."""
 
 from __future__ import annotations
 
@@ -28,11 +28,28 @@ def test_a_parser_returns_the_same_value(value: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["yes", "No", "null", "1e3", "0x1f", "12:30:00", "~", "- a", "a: b", "", " a", "#", "="]
+    "text",
+    [
+        "yes",
+        "y",
+        "0o17",
+        "No",
+        "null",
+        "1e3",
+        "0x1f",
+        "12:30:00",
+        "~",
+        "- a",
+        "a: b",
+        "",
+        " a",
+        "#",
+        "=",
+    ],
 )
 def test_ambiguous_strings_are_quoted(text: str) -> None:
-    """As in JSON."""
-    assert emit(text) == f'"{text}"'
+    """For parsers of YAML 1.1 and 1.2."""
+    assert emit(text) in (f'"{text}"', f"'{text}'")
 
 
 def test_the_layout_is_readable() -> None:

@@ -1,29 +1,21 @@
-"""Parse `/metrics` of nodes, and compute rates from two samples.
-
-Standard: the text format of Prometheus, as far as Coterie's nodes use it.
-"""
+"""Parse `/metrics` of nodes, and compute rates from two samples."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-
-# The value of a label may contain braces and spaces.
-_LABELS = r'\{(?:[^"}]|"(?:[^"\\]|\\.)*")*\}'
-_LINE = re.compile(rf"([a-zA-Z_:][\w:]*)({_LABELS})? ([^ ]+)")
 
 
 def totals(text: str) -> dict[str, float]:
-    """Return the sum of each metric over its labels."""
+    """Return the sum of each metric over its labels; nothing if the text is not valid."""
+    from prometheus_client.parser import text_string_to_metric_families
+
     sums: dict[str, float] = {}
-    for line in text.splitlines():
-        match = None if line.startswith("#") else _LINE.match(line)
-        if match is None:
-            continue
-        try:
-            sums[match[1]] = sums.get(match[1], 0.0) + float(match[3])
-        except ValueError:
-            continue
+    try:
+        for family in text_string_to_metric_families(text):
+            for sample in family.samples:
+                sums[sample.name] = sums.get(sample.name, 0.0) + sample.value
+    except ValueError:
+        return {}
     return sums
 
 

@@ -12,7 +12,6 @@ from typing import Any
 import click
 
 from coterie.api.schema.durations import roughly
-from coterie.cli.support import yaml
 
 FORMATS = ("table", "json", "yaml", "name")
 TIMESTAMP_FIELDS = frozenset(
@@ -43,6 +42,8 @@ def format_of(output: str | None) -> str:
 def dump(value: object, output: str) -> str:
     """Return a value as JSON or YAML."""
     if output == "yaml":
+        from coterie.cli.support import yaml
+
         return yaml.emit(value)
     return json.dumps(value, indent=2, ensure_ascii=False)
 
