@@ -11,6 +11,8 @@ unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv
 BIN := $(VENV)/bin
 RUNTIME := $(VENV)/.runtime
+TESTING := $(VENV)/.testing
+DOCS := $(VENV)/.docs
 READY := $(VENV)/.ready
 
 # For `make simulate`: first:last+1.
@@ -39,15 +41,15 @@ demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing l
 TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope-reorder
 
 .PHONY: test
-test: lint types contracts toxiproxy programs ## lint, types, contracts, and all tests except the long ones
+test: lint types contracts ## lint, types, imports, and all tests except the long ones
 	@$(TESTS) -m "not long" $(ARGS)
 
 .PHONY: long
-long: toxiproxy programs ## the tests that take longest: most of real clusters, browsers, recipes; CI runs them too
+long: toxiproxy programs ## the slow tests: partitions, most real clusters, browsers, recipes; CI runs them too
 	@$(TESTS) -m long $(ARGS)
 
 .PHONY: unit
-unit: $(READY) ## the tests that need no processes of their own (ARGS="-k locks" chooses)
+unit: $(READY) ## all tests except tests/integration (ARGS="-k locks" selects)
 	@$(TESTS) --ignore=tests/integration $(ARGS)
 
 .PHONY: integration
@@ -61,20 +63,20 @@ walks: $(READY) ## the unit tests with many more random walks, seeds and example
 	@COTERIE_WALKS=$(WALKS) $(TESTS) --timeout=3600 --ignore=tests/integration $(ARGS)
 
 .PHONY: lint
-lint: $(READY) ## ruff: rules and format
+lint: $(TESTING) ## check rules and format with ruff
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 
 .PHONY: types
-types: $(READY) ## mypy --strict
+types: $(TESTING) ## check types with mypy --strict
 	@$(BIN)/mypy
 
 .PHONY: contracts
-contracts: $(READY) ## which room may import which
+contracts: $(TESTING) ## check imports between packages
 	@$(BIN)/lint-imports --no-logo
 
 .PHONY: toxiproxy
-toxiproxy: $(READY) ## find or build the proxy that the integration tests cut connections with
+toxiproxy: $(READY) ## find or build toxiproxy, with which tests cut connections
 	@$(BIN)/python -m jepsen.tools.toxiproxy_server
 
 .PHONY: programs
@@ -89,15 +91,15 @@ HOURS ?= 24
 JEPSEN := $(BIN)/python jepsen-style
 
 .PHONY: jepsen
-jepsen: $(READY) toxiproxy ## real clusters under faults, judged (WORKLOAD=all NEMESIS=mixed SEED=1 MINUTES=15)
+jepsen: $(READY) toxiproxy ## fault tests on real clusters (WORKLOAD=all NEMESIS=mixed SEED=1 MINUTES=15)
 	@$(JEPSEN) --workload $(WORKLOAD) --nemesis $(NEMESIS) --seed $(SEED) --minutes $(MINUTES)
 
 .PHONY: jepsen-smoke
-jepsen-smoke: $(READY) toxiproxy ## a fixed choice of it, in three minutes
+jepsen-smoke: $(READY) toxiproxy ## a fixed selection of the fault tests, in three minutes
 	@$(JEPSEN) --smoke
 
 .PHONY: soak
-soak: $(READY) toxiproxy ## the same for hours, seed after seed; failing histories are kept (HOURS=24)
+soak: $(READY) toxiproxy ## fault tests for hours, seed after seed; failing histories are kept (HOURS=24)
 	@$(JEPSEN) --soak $(HOURS)
 
 .PHONY: zoo
@@ -119,13 +121,13 @@ crosscheck: $(READY) ## our linearizability checker against Porcupine on random 
 	@$(BIN)/python -m jepsen.crosscheck --histories 10000 $(ARGS)
 
 .PHONY: simulate
-simulate: $(READY) ## whole clusters under faults in virtual time (SEEDS=0:100)
+simulate: $(TESTING) ## whole clusters under faults in virtual time (SEEDS=0:100)
 	@$(BIN)/python -m jepsen.simulation --seeds $(SEEDS) --jobs 2
 
 EXAMPLES ?= 300
 
 .PHONY: fuzz
-fuzz: $(READY) ## our OpenAPI document against a real cluster, at length (EXAMPLES=300)
+fuzz: $(READY) ## our OpenAPI document against a real cluster, with many examples (EXAMPLES=300)
 	@$(BIN)/python -m tests.gateway.openapi_fuzz --examples $(EXAMPLES)
 
 .PHONY: bench
@@ -135,7 +137,7 @@ bench: $(READY) programs ## compare with etcd, ZooKeeper, Redis and beanstalkd (
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs
 
 .PHONY: docs
-docs: $(READY) ## build the documentation into site/, without a network
+docs: $(DOCS) ## build the documentation into site/, without a network
 	@$(MKDOCS) build --strict --config-file docs/mkdocs.yml
 	@echo "file://$(CURDIR)/site/index.html"
 
@@ -144,15 +146,22 @@ pictures: programs ## take the pictures of the dashboard for the documentation, 
 	@$(BIN)/python -m tests.dashboard.pictures
 
 .PHONY: docs-serve
-docs-serve: $(READY) ## show the documentation at http://127.0.0.1:8000, anew at every change; Ctrl-C ends it
+docs-serve: $(DOCS) ## show the documentation at http://127.0.0.1:8000, rebuilt at every change; Ctrl-C ends it
 	@$(MKDOCS) serve --config-file docs/mkdocs.yml --dev-addr 127.0.0.1:8000
 
-# --- keeping ----------------------------------------------------------------------------------
+# --- maintenance ------------------------------------------------------------------------------
 
 .PHONY: format
-format: $(READY) ## let ruff format and fix what it can
+format: $(TESTING) ## let ruff format and fix what it can
 	@$(BIN)/ruff check --fix-only .
 	@$(BIN)/ruff format .
+
+.PHONY: generate
+generate: $(TESTING) ## update all generated files after a change of the API, the settings or the commands
+	@$(BIN)/python cluster/generate.py
+	@$(BIN)/python -m tests.gateway.record_answers
+	@$(BIN)/python -m tests.wire.record_levels
+	@$(BIN)/python docs/reference.py
 
 .PHONY: dashboard
 dashboard: $(READY) ## format the dashboard, update its libraries and check its types (needs npm)
@@ -162,12 +171,17 @@ LOCK := uv pip compile --quiet --universal --generate-hashes --no-emit-index-url
 	--no-emit-find-links --no-annotate --no-header
 
 .PHONY: lock
-lock: ## write the lock files anew from pyproject.toml (needs uv; ARGS=--upgrade moves the pins)
+lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrade moves the pins)
 	$(LOCK) $(ARGS) --group build --output-file requirements-build.lock
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --constraint requirements-build.lock \
 		--output-file requirements.lock
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --group dev --constraint requirements-build.lock \
 		--constraint requirements.lock --output-file requirements-dev.lock
+	$(LOCK) $(ARGS) pyproject.toml --extra fast --constraint requirements-dev.lock \
+		--output-file requirements-run.lock
+	$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --group lint \
+		--constraint requirements-dev.lock --output-file tests/requirements.lock
+	$(LOCK) $(ARGS) --group docs --constraint requirements-dev.lock --output-file docs/requirements.lock
 	$(LOCK) $(ARGS) --group mutants --constraint requirements-dev.lock --output-file tests/mutants.lock
 
 .PHONY: clean
@@ -178,8 +192,8 @@ clean: ## remove the environment, built tools, data of `make run` and every cach
 
 # --- the environment --------------------------------------------------------------------------
 
-# Two steps, each with a stamp that is written last, so that an interrupted installation is repeated:
-# what running needs, and what tests, documentation and benchmarks need besides.
+# Each target installs only what it needs: to run, for `make test`, for `make docs`, or everything. Each
+# step has a stamp that is written last, so that an interrupted installation is repeated.
 #
 # The lock files are complete, so `--no-deps`: no installer resolves anything, and what is published
 # tomorrow cannot change what is installed. (pip before 23.3 resolves extras again otherwise, and
@@ -187,10 +201,10 @@ clean: ## remove the environment, built tools, data of `make run` and every cach
 # source only, and pip before 23.1 would run its setup.py, which records files that it does not install.
 INSTALL = if command -v uv >/dev/null; then set -- uv pip install --python $(BIN)/python; \
 	else set -- $(BIN)/python -m pip --disable-pip-version-check install --progress-bar off \
-		--use-pep517; fi; \
+		--use-pep517 --no-compile; fi; \
 	set -- "$$@" --quiet --no-deps
 
-$(RUNTIME): requirements-build.lock requirements.lock pyproject.toml
+$(RUNTIME): requirements-build.lock requirements-run.lock pyproject.toml
 	@python=$$(for name in $(PYTHON) python3.13 python3.12 python3.11 python3 python; do \
 		if $$name -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; \
 		then echo $$name; break; fi; done); \
@@ -206,17 +220,21 @@ $(RUNTIME): requirements-build.lock requirements.lock pyproject.toml
 	fi && \
 	$(INSTALL) && \
 	"$$@" --require-hashes --requirement requirements-build.lock && \
-	"$$@" --require-hashes --no-build-isolation --requirement requirements.lock && \
+	"$$@" --require-hashes --no-build-isolation --requirement requirements-run.lock && \
 	"$$@" --no-build-isolation --editable .
 	@touch $@
 
+$(TESTING): tests/requirements.lock $(RUNTIME)
+$(DOCS): docs/requirements.lock $(RUNTIME)
+$(VENV)/.mutants: tests/mutants.lock $(READY)
+$(TESTING) $(DOCS) $(VENV)/.mutants:
+	@echo "installing $<"
+	@$(INSTALL) && "$$@" --require-hashes --no-build-isolation --requirement $<
+	@touch $@
+
 $(READY): $(RUNTIME) requirements-dev.lock tests/oldest-pip.lock
-	@echo "installing what the tests need"
+	@echo "installing requirements-dev.lock"
 	@$(INSTALL) && \
 	"$$@" --require-hashes --no-build-isolation --requirement requirements-dev.lock && \
 	"$$@" --require-hashes --target $(VENV)/oldest-pip --requirement tests/oldest-pip.lock
-	@touch $@
-
-$(VENV)/.mutants: $(READY) tests/mutants.lock
-	@$(INSTALL) && "$$@" --require-hashes --requirement tests/mutants.lock
 	@touch $@

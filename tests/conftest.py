@@ -25,10 +25,21 @@ pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
 LEFTOVER_GRACE_S = 5.0
 
 LONG = re.compile(
-    r"tests/(integration/(?!test_(kills|partitions|releases|sdk|toxiproxy|ttl|upgrade)\.py)"
-    r"|gateway/test_openapi_fuzz|jepsen/test_(runner|testbed|zoo)|test_installing|testing/test_plugin)"
+    r"""tests/(
+        integration/(?!test_(kills|releases|ttl)\.py)(?=.*test_)
+        | dashboard/test_browser
+        | deploy/test_(cut|dockerfile|kubernetes)
+        | docs/test_site
+        | fronts/test_(beanstalkd_differential|goyaad_go)
+        | gateway/openapi/test_openapi_fuzz
+        | jepsen/test_(go_programs|runner|smoke|spin|stock|testbed|zoo)
+        | test_installing
+        | testing/test_plugin
+    )""",
+    re.VERBOSE,
 )
-"""Files with the mark `long`: most tests of real clusters, and the slowest others."""
+"""Files with the mark `long`: they are slow, or need a library or a program that `make test` does not
+install. It does not import them."""
 
 # All runs have the same examples, except for longer ones (tests/walks.py). There is no deadline, because
 # the machine may be busy.
@@ -88,9 +99,15 @@ def pytest_asyncio_loop_factories(
     return loops
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip long files if their tests are not wanted."""
+    name = os.path.relpath(collection_path, config.rootpath)
+    return True if config.getoption("markexpr") == "not long" and LONG.match(name) else None
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of long files."""
-    if LONG.match(item.nodeid):
+    """Mark the tests of long files, and those that need toxiproxy."""
+    if LONG.match(item.nodeid) or "toxiproxy_server" in getattr(item, "fixturenames", ()):
         item.add_marker("long")
 
 

@@ -6,5 +6,5 @@ import generate
 
 
 def test_generated_files_are_up_to_date() -> None:
-    """If this fails, run `python cluster/generate.py`."""
+    """If this fails, run `make generate`."""
     assert list(generate.stale()) == []

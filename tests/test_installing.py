@@ -71,7 +71,7 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
     shutil.copy(ROOT / "Makefile", checkout)
     (checkout / "tests").mkdir()
     shutil.copy(ROOT / "tests" / "oldest-pip.lock", checkout / "tests")
-    for name in ("requirements-build.lock", "requirements.lock", "requirements-dev.lock"):
+    for name in ("requirements-build.lock", "requirements-run.lock", "requirements-dev.lock"):
         (checkout / name).write_text(lock, encoding="utf-8")
     (checkout / "tests" / "oldest-pip.lock").write_text(lock, encoding="utf-8")
     (checkout / "toy_backend.py").write_text(BACKEND, encoding="utf-8")
@@ -107,7 +107,7 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
 
 def copy_locked(packages: Path) -> None:
     """Copy the distributions of the runtime lock from this environment."""
-    lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
+    lock = (ROOT / "requirements-run.lock").read_text(encoding="utf-8")
     for name in re.findall(r"^([\w.-]+)==", lock, re.MULTILINE):
         # Some are for other platforms.
         with contextlib.suppress(metadata.PackageNotFoundError):
@@ -118,7 +118,6 @@ def copy_locked(packages: Path) -> None:
                     shutil.copy2(file.locate(), packages / file)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     """Only the runtime lock is installed, and the user has a module named `cluster`."""

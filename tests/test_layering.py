@@ -11,10 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cache
-from graphlib import TopologicalSorter
 from pathlib import Path
 
-import grimp
 import pytest
 
 CLUSTER = Path(__file__).parents[1] / "cluster" / "coterie"
@@ -68,7 +66,7 @@ WALL_CLOCKS = (
 ENGINE = tuple(
     f"replication/{layer}.py" for layer in ("base", "library", "catchup", "elections", "engine")
 )
-LOTS = ("app.py", "node/driver.py", "client/", "cli/")
+RANDOM_SOURCES = ("app.py", "node/driver.py", "client/", "cli/")
 
 TABLE = (
     Row("time.monotonic", ("host/clock.py", "cli/"), "import time\ntime.monotonic()"),
@@ -80,8 +78,8 @@ TABLE = (
     Row("datetime.datetime.now", WALL_CLOCKS, "import datetime as d\nd.datetime.now()"),
     Row("datetime.datetime.utcnow", (), "from datetime import datetime\ndatetime.utcnow()"),
     # Random generators are created where a process starts, and passed on.
-    Row("random.Random()", LOTS, "from random import Random\nRandom(1)"),
-    Row("random.Random()", LOTS, "import random\ndef f(): return random.Random()"),
+    Row("random.Random()", RANDOM_SOURCES, "from random import Random\nRandom(1)"),
+    Row("random.Random()", RANDOM_SOURCES, "import random\ndef f(): return random.Random()"),
     Row("random.SystemRandom", (), "import random\nrandom.SystemRandom"),
     Row("random.[a-z]*", (), "import random\nrandom.random()"),
     Row("random.[a-z]*", (), "from random import choice"),
@@ -257,10 +255,3 @@ def nondeterminism(tree: ast.AST) -> Iterator[tuple[int, str]]:
                         ast.Set() | ast.SetComp() | ast.Call(func=ast.Name(id="set" | "frozenset"))
                     ):
                         yield walked.lineno, "the order of a set"
-
-
-def test_there_are_no_import_cycles() -> None:
-    """Imports inside of functions count, but not those for type checking."""
-    graph = grimp.build_graph("coterie", exclude_type_checking_imports=True, cache_dir=None)
-    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
-    TopologicalSorter(imports).prepare()

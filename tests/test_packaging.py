@@ -9,8 +9,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-LOCKS = ("requirements-build.lock", "requirements.lock", "requirements-dev.lock")
-ALL_LOCKS = (*LOCKS, "tests/oldest-pip.lock", "tests/mutants.lock")
+# Each is a part of requirements-dev.lock.
+PARTS = (
+    "requirements-build.lock",
+    "requirements-run.lock",
+    "requirements.lock",
+    "tests/requirements.lock",
+    "docs/requirements.lock",
+)
+ALL_LOCKS = (*PARTS, "requirements-dev.lock", "tests/oldest-pip.lock", "tests/mutants.lock")
 PIN = re.compile(r"(?P<name>[a-z0-9-]+)==(?P<version>[^ ;]+)(?P<marker> ; [^\\]+)? \\")
 HASH = re.compile(r" {4}--hash=sha256:[0-9a-f]{64}( \\)?")
 
@@ -23,11 +30,10 @@ def test_locks_contain_only_pins_and_hashes(lock: str) -> None:
     assert strange == []
 
 
-def test_the_locks_agree() -> None:
+@pytest.mark.parametrize("lock", PARTS)
+def test_the_locks_agree(lock: str) -> None:
     """The versions for building and running are those that are tested."""
-    build, runtime, dev = (pins(lock) for lock in LOCKS)
-    assert build.items() <= dev.items()
-    assert runtime.items() <= dev.items()
+    assert pins(lock).items() <= pins("requirements-dev.lock").items()
 
 
 def test_the_runtime_lock_covers_the_project() -> None:
@@ -36,6 +42,7 @@ def test_the_runtime_lock_covers_the_project() -> None:
     extras = project["optional-dependencies"].values()
     wanted = [*project["dependencies"], *(line for extra in extras for line in extra)]
     assert {name_of(line) for line in wanted} <= pins("requirements.lock").keys()
+    assert set(map(name_of, project["dependencies"])) <= pins("requirements-run.lock").keys()
     assert "pysyncobj==0.3.17" in wanted
 
 

@@ -28,7 +28,7 @@ from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PHONE = {"width": 360, "height": 720}
 

@@ -28,8 +28,6 @@ from tests.deploy.files import DEPLOY, ROOT, SECRET
 from tests.deploy.test_kubernetes import backup_pod, container, environ_of
 from tests.docs.pages import blocks_of, commands_of, text_of
 
-pytestmark = pytest.mark.long
-
 NODES = range(3)
 BACKUP = re.compile(r"coterie-\w+\.backup")
 

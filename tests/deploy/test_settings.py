@@ -81,6 +81,7 @@ def test_alerts_are_complete() -> None:
         assert rule["expr"].count("(") == rule["expr"].count(")")
 
 
+@pytest.mark.long
 def test_alerts_fire() -> None:
     """Also if all nodes are down."""
     promtool = debian_programs.found("promtool")

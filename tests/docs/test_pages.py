@@ -70,7 +70,7 @@ def reference() -> ModuleType:
 
 
 def test_the_reference_is_current(reference: ModuleType) -> None:
-    """If this fails, run `python docs/reference.py`."""
+    """If this fails, run `make generate`."""
     made = {f"reference/{name}": text for name, text in reference.pages().items()}
     assert {page: text_of(page) for page in pages() if reference.MADE in text_of(page)} == made
 

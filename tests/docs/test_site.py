@@ -12,7 +12,7 @@ from playwright.async_api import Page, expect
 
 from tests.docs.pages import ROOT, blocks_of, commands_of, text_of
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 # Words that people search for, and a page that must be among the first three results.
 SEARCHES = {

@@ -305,6 +305,7 @@ class TestTokens:
         theirs = jwt.encode({"exp": NOW_S + 10_800, "iat": NOW_S, "sub": 10}, "secret")
         assert theirs == VECTOR
 
+    @pytest.mark.long
     def test_tokens_are_compatible_with_golang_jwt(self) -> None:
         """The library of the original."""
         program = go_programs.program("sync")

@@ -5,8 +5,6 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-import pytest
-
 from benchmarks import throughput
 from benchmarks.contenders import Coterie
 
@@ -23,7 +21,6 @@ def test_ratios_compare_measurements_of_the_same_round() -> None:
     assert "| Coterie | 2.50 (2.00 to 3.00) |" in throughput.report(cells)
 
 
-@pytest.mark.long
 def test_the_cluster_of_the_benchmarks_starts(tmp_path: Path, rng: random.Random) -> None:
     """Its command line must follow changes of the settings."""
     cluster = Coterie(tmp_path, rng)

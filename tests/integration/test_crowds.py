@@ -57,7 +57,6 @@ async def running(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
             yield cluster
 
 
-@pytest.mark.slow
 async def test_many_watchers(
     cluster: Cluster,
 ) -> None:
@@ -167,7 +166,6 @@ async def _overloaded(cluster: Cluster, name: str) -> int:
     return sum(await asyncio.gather(*map(checked, locks, replies)))
 
 
-@pytest.mark.slow
 async def test_many_sessions_expire_together(cluster: Cluster) -> None:
     """One of them holds a lock, for which some of them and others wait.
 

@@ -12,8 +12,6 @@ import pytest
 from jepsen.progress import until
 from tests.integration.cluster import Cluster, Reply, started
 
-pytestmark = pytest.mark.long
-
 SETTINGS = {"snapshot_bytes": "2MiB", "segment_bytes": "1MiB"}
 
 

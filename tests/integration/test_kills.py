@@ -44,7 +44,7 @@ async def test_kill_all_nodes(cluster: Cluster) -> None:
         await load.grow(24)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_kill_nodes_one_after_the_other(cluster: Cluster) -> None:
     """Under load."""
     async with Load(cluster, clients=12, locks=3) as load:
@@ -55,6 +55,7 @@ async def test_kill_nodes_one_after_the_other(cluster: Cluster) -> None:
             await load.grow(12)
 
 
+@pytest.mark.long
 async def test_compaction_under_load(cluster: Cluster) -> None:
     """Nodes take snapshots while they serve, and start from them."""
     before = {name: cluster.snapshot_index(name) for name in cluster.members}

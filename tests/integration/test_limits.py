@@ -188,7 +188,6 @@ async def test_a_large_body_is_refused(cluster: Cluster) -> None:
     await cluster.agree()
 
 
-@pytest.mark.slow
 async def test_many_waiters(
     cluster: Cluster,
 ) -> None:

@@ -12,8 +12,6 @@ from tests.integration.cluster import Cluster, started
 from tests.integration.releases import install_last
 from tests.integration.toxiproxy import Server
 
-pytestmark = pytest.mark.long
-
 MB = 1_000_000
 
 

@@ -93,6 +93,7 @@ def test_a_plant_can_be_applied(plant: Plant) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name, plant in ZOO.items() if plant.simulated])
+@pytest.mark.long
 def test_a_plant_runs_without_programming_errors(name: str) -> None:
     """A short simulation shows whether the patch uses fields or arguments that have changed."""
     plant = ZOO[name]
@@ -115,6 +116,7 @@ def patched_functions(plant: Plant) -> list[tuple[Any, str]]:
     ]
 
 
+@pytest.mark.long
 def test_the_patched_functions_are_called() -> None:
     """A patch has no effect if its function was inlined, or is called by another name."""
     targets = {name: patched_functions(plant) for name, plant in ZOO.items() if plant.simulated}

@@ -212,6 +212,7 @@ def test_a_long_counterexample_is_marked_as_shortened() -> None:
     assert "lines more are in results.json" in text
 
 
+@pytest.mark.long
 def test_a_big_history_makes_a_small_page() -> None:
     """A page with a hundred thousand operations has less than three million bytes, and mentions the
     selection.

@@ -10,8 +10,6 @@ import pytest
 
 from jepsen.tools import debian_programs
 
-pytestmark = pytest.mark.long
-
 MODELS = sorted((Path(__file__).parents[2] / "jepsen-style" / "spin").glob("*.pml"))
 
 

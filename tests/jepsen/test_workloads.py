@@ -118,6 +118,7 @@ async def all_lived(
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.long
 async def test_a_workload_performs_all_its_operations(
     histories: dict[str, list[Line]], name: str
 ) -> None:
@@ -376,6 +377,7 @@ async def lies(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Line]
 
 
 @pytest.mark.parametrize("name", LIES)
+@pytest.mark.long
 async def test_its_checkers_see_a_lie(lies: dict[str, list[Line]], name: str) -> None:
     """The check of this error fails, with a counterexample."""
     row = LIES[name][1]

@@ -40,7 +40,7 @@ def later() -> Iterator[None]:
 
 def test_a_level_keeps_its_commands_fields_and_limits() -> None:
     """If this fails, a change needs a new level: see api/schema/levels.py. Before the first release with
-    the level, record the change: `python -m tests.wire.record_levels`.
+    the level, record the change: `make generate`.
     """
     for level in range(levels.LEAST, levels.LEVEL + 1):
         assert record_levels.content(level) == record_levels.file_of(level).read_text()

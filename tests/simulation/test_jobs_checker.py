@@ -95,6 +95,7 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
+@pytest.mark.long
 def test_a_planted_bug_is_detected(
     plant: Plant, laws: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,7 @@ def check(jobs: list[Job]) -> Summary:
 
 
 @pytest.mark.parametrize("first", range(0, scaled(10), CHUNK))
+@pytest.mark.long
 def test_random_plans(first: int) -> None:
     seeds = range(first, first + CHUNK)
     summary = check([Job(seed, seconds=12.0, workload=workloads.DEFAULT) for seed in seeds])
@@ -69,6 +70,7 @@ def test_workloads_are_complete() -> None:
     assert [found.name for found in workloads.find("locks")] == ["locks"]
 
 
+@pytest.mark.long
 def test_a_flipped_bit_at_the_end_of_a_journal_excludes_a_node() -> None:
     """It looks like an incomplete write."""
     jobs = (Job(seed, "rot", seconds=15.0, workload="locks") for seed in range(16, 100))
@@ -83,6 +85,7 @@ def test_an_unknown_workload_is_refused() -> None:
 
 
 @pytest.mark.parametrize("profile", sorted(set(PROFILES) - {"mixed"}))
+@pytest.mark.long
 def test_all_profiles(profile: str) -> None:
     seeds = range(scaled(1))
     check([Job(seed, profile, seconds=8.0, workload=workloads.DEFAULT) for seed in seeds])
@@ -110,6 +113,7 @@ def test_a_seed_can_be_repeated() -> None:
     assert told.story
 
 
+@pytest.mark.long
 def test_runs_do_not_depend_on_hashes() -> None:
     """Processes have different string hashes."""
     code = (

@@ -114,6 +114,7 @@ def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
         (slots_come_again, {"slots"}),
     ],
 )
+@pytest.mark.long
 def test_a_planted_bug_is_detected(
     plant: Plant, laws: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,9 @@ from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
 
+RELEASED = 1
+"""The newest level that a release has. Its files are never written again."""
+
 ENTRIES = 3_000
 
 DATA = Path(__file__).parents[1] / "data"
@@ -156,6 +159,6 @@ def _modules(package: ModuleType) -> Iterator[ModuleType]:
             yield importlib.import_module(found.name)
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and levels.LEVEL > RELEASED:
     file_of(levels.LEVEL).write_text(content(levels.LEVEL))
     file_of(levels.LEVEL, "log").write_bytes(recorded_log(levels.LEVEL))

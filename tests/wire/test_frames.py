@@ -350,6 +350,7 @@ BOMBS = {
 
 
 @pytest.mark.parametrize("data", BOMBS.values(), ids=BOMBS.keys())
+@pytest.mark.long
 def test_a_bomb_takes_little_memory(data: bytes) -> None:
     """A frame that claims or contains too many items is refused before they use much memory."""
     tracemalloc.start()

@@ -271,6 +271,7 @@ class TestLoss:
         assert (code, err) == (0, "")
 
     @pytest.mark.parametrize("fault", ["silent", "down", "no_leader"])
+    @pytest.mark.long
     async def test_without_renewals_the_command_is_stopped_before_the_ttl(
         self, fault: str, tmp_path: Path
     ) -> None:

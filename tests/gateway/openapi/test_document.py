@@ -190,7 +190,7 @@ def test_schemas_have_plain_names(document: dict[str, Any]) -> None:
 
 
 async def test_recorded_responses_are_current() -> None:
-    """To update them, run python -m tests.gateway.record_answers."""
+    """To update them, run `make generate`."""
     assert record_answers.FILE.read_bytes() == await record_answers.record()
 
 

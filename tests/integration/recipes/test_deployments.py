@@ -13,7 +13,7 @@ from jepsen.progress import until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import running
 
-pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.long]
+pytestmark = pytest.mark.asyncio(loop_scope="package")
 
 
 PLAYBOOK = ("ansible-playbook", "--inventory=web,", "--connection=local", "site.yaml")

@@ -12,7 +12,7 @@ from jepsen.tools import debian_programs
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import module, running
 
-pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.long]
+pytestmark = pytest.mark.asyncio(loop_scope="package")
 
 
 WORKER = module("dramatiq", "exports", "--processes=1", "--threads=1")

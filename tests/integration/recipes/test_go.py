@@ -15,7 +15,6 @@ from jepsen.tools.go_programs import _go
 from tests.integration.recipes.programs import RECIPES
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path: Path) -> None:
     """The version of the generator is pinned in go.mod."""

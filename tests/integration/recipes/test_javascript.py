@@ -22,7 +22,7 @@ from tests.browser import open_page
 from tests.integration.cluster import NAMES, Cluster, repeated, started
 from tests.integration.recipes.programs import RECIPES, running
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 # Playwright contains a pinned version of Node.js.
 NODE = str(files("playwright") / "driver" / "node")

@@ -16,7 +16,7 @@ from jepsen.progress import until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import RECIPES, Program, running
 
-pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.long]
+pytestmark = pytest.mark.asyncio(loop_scope="package")
 
 
 MANIFEST = yaml.safe_load((RECIPES / "kubernetes" / "deployment.yaml").read_text())

@@ -11,15 +11,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from coterie.api.access import (
-    SetToken,
-)
 from coterie.api.batch import Batch
 from coterie.api.jobs import JobNotFound
 from coterie.api.schema.base import Command
 from coterie.errors import Refused
 from coterie.gateway.auth.principals import KIND_OF, KINDS, FrontPrincipal, NotYetKnown, Principal
-from coterie.gateway.operations.derived import command_maker
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
 from coterie.gateway.replies import Problem
@@ -201,6 +197,3 @@ def _common(wanted: str, allowed: Iterable[str]) -> tuple[str, ...]:
         for one in sorted(found)
         if not any(one != other and one.startswith(other) for other in found)
     )
-
-
-_token_of = command_maker(SetToken, "/v1/tokens/{id}")

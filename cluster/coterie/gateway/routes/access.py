@@ -10,20 +10,20 @@ from coterie.api.access import (
     RolePage,
     SetQuota,
     SetRole,
+    SetToken,
     TokenPage,
 )
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Command
-from coterie.gateway.auth.access import (
-    _token_of,
-)
 from coterie.gateway.auth.principals import KINDS
-from coterie.gateway.operations.derived import routes
+from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import page_of
 
 # The routes.
+
+_token_of = command_maker(SetToken, "/v1/tokens/{id}")
 
 
 def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
