@@ -27,7 +27,7 @@ from jepsen.tools import debian_programs
 
 REPOSITORY = Path(__file__).parents[1]
 NODES = 3
-PATIENCE_S = 30.0
+START_TIMEOUT_S = 30.0
 ASK_TIMEOUT_S = 2.0
 POLL_S = 0.02
 
@@ -73,7 +73,7 @@ class Contender(ABC):
         """Return the command line of a node."""
 
     @abstractmethod
-    def look(self, number: int) -> Seen | None:
+    def status(self, number: int) -> Seen | None:
         """Return the state of a node; None if it knows no leader.
 
         Raises:
@@ -157,16 +157,18 @@ class Contender(ABC):
         Raises:
             Unsettled: this took too long. The message has the end of each log.
         """
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < deadline:
             for number, process in enumerate(self._processes):
                 if process is not None and process.poll() is not None:
-                    raise Unsettled(self._story(f"node {number} ended: {process.returncode}"))
+                    raise Unsettled(
+                        self._describe_failure(f"node {number} ended: {process.returncode}")
+                    )
             leader = self._agreed()
             if leader is not None:
                 return leader
             time.sleep(POLL_S)
-        raise Unsettled(self._story("no rest"))
+        raise Unsettled(self._describe_failure("no rest"))
 
     def ask(self, number: int, method: str, path: str, body: bytes = b"") -> dict[str, Any]:
         """Send a request to a node on a new connection.
@@ -187,8 +189,8 @@ class Contender(ABC):
             connection.close()
         if answer.status >= 300:
             raise OSError(f"{self.name}: {method} {path}: {answer.status} {data[:200]!r}")
-        said: dict[str, Any] = json.loads(data) if data else {}
-        return said
+        response: dict[str, Any] = json.loads(data) if data else {}
+        return response
 
     def ask_text(self, number: int, request: bytes) -> str:
         """Send a request to a node, and return all text until it closes the connection."""
@@ -200,7 +202,7 @@ class Contender(ABC):
         seen = []
         for number in range(self.nodes):
             try:
-                seen.append(self.look(number))
+                seen.append(self.status(number))
             except OSError:
                 return None
         if None in seen:
@@ -215,7 +217,7 @@ class Contender(ABC):
         leader = leaders.pop()
         return names.index(leader) if leader in names else None
 
-    def _story(self, what: str) -> str:
+    def _describe_failure(self, what: str) -> str:
         lines = [f"{self.name}: {what}"]
         for number in range(self.nodes):
             log = self.log(number)
@@ -282,13 +284,13 @@ class Coterie(Contender):
             *("--bootstrap", "on"),  # For checkouts from before `coterie init`.
         )
 
-    def look(self, number: int) -> Seen | None:
-        said = self.ask(number, "GET", "/v1/cluster")
-        if said["cluster_id"] is None and number == 0:
+    def status(self, number: int) -> Seen | None:
+        response = self.ask(number, "GET", "/v1/cluster")
+        if response["cluster_id"] is None and number == 0:
             self.ask(number, "POST", "/v1/cluster/init", b"{}")
-        if said["leader"] is None or not said["ready"]:
+        if response["leader"] is None or not response["ready"]:
             return None
-        return Seen(said["node"], said["leader"], said["applied"])
+        return Seen(response["node"], response["leader"], response["applied"])
 
     def hand_over(self, leader: int, to: int) -> tuple[str, str, bytes]:
         return "POST", "/v1/cluster/transfer", json.dumps({"to": f"n{to}"}).encode()
@@ -324,14 +326,16 @@ class Etcd(Contender):
             *("--log-level", "error"),
         )
 
-    def look(self, number: int) -> Seen | None:
-        said = self.ask(number, "POST", "/v3/maintenance/status", b"{}")
-        if said.get("leader", "0") == "0":
+    def status(self, number: int) -> Seen | None:
+        response = self.ask(number, "POST", "/v3/maintenance/status", b"{}")
+        if response.get("leader", "0") == "0":
             return None
-        return Seen(said["header"]["member_id"], said["leader"], int(said["raftAppliedIndex"]))
+        return Seen(
+            response["header"]["member_id"], response["leader"], int(response["raftAppliedIndex"])
+        )
 
     def hand_over(self, leader: int, to: int) -> tuple[str, str, bytes]:
-        target = self.look(to)
+        target = self.status(to)
         assert target is not None
         body = json.dumps({"targetID": target.node}).encode()
         return "POST", "/v3/maintenance/transfer-leadership", body
@@ -371,7 +375,7 @@ class ZooKeeper(Contender):
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         return ("java", "-cp", ":".join(self._JARS), main, f"{self.folder}/n{number}/zoo.cfg")
 
-    def look(self, number: int) -> Seen | None:
+    def status(self, number: int) -> Seen | None:
         # A follower does not report which node is the leader.
         reports = [self.ask_text(node, b"srvr") for node in range(self.nodes)]
         for node, report in enumerate(reports):
@@ -399,7 +403,7 @@ class SingleNode(Contender):
     def version(self) -> str:
         return f"{self.name} {_version_in(self.ask_text(0, self.status_request))}"
 
-    def look(self, number: int) -> Seen | None:
+    def status(self, number: int) -> Seen | None:
         return Seen("0", "0", 0) if self.ask_text(number, self.status_request) else None
 
 

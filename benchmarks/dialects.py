@@ -118,8 +118,10 @@ DIALECTS: dict[str, Dialect] = {"coterie": CoterieDialect(), "etcd": EtcdDialect
 def reason_of(status: int, body: bytes) -> str:
     """Return a short name of a refusal: status, and code or message."""
     try:
-        said = json.loads(body)
-        code = said.get("code") if isinstance(said.get("code"), str) else said.get("error")
+        response = json.loads(body)
+        code = (
+            response.get("code") if isinstance(response.get("code"), str) else response.get("error")
+        )
     except (ValueError, AttributeError):
         code = None
     return f"{status} {code or ''}".strip()[:80]

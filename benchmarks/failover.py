@@ -100,14 +100,14 @@ class Probe:
         Raises:
             NoAnswer: the node did not open a session.
         """
-        words = DIALECTS[self.dialect]
+        dialect = DIALECTS[self.dialect]
         for _ in range(20):
             try:
                 channel = await self._channel()
-                status, body = await channel.exchange(words.open(SESSION_TTL_MS), 5.0)
+                status, body = await channel.exchange(dialect.open(SESSION_TTL_MS), 5.0)
             except (NoAnswer, OSError):
                 continue
-            session = words.opened(status, body)
+            session = dialect.opened(status, body)
             if session is not None:
                 self._session = session
                 self._idle.append(channel)
@@ -145,17 +145,17 @@ class Probe:
             await asyncio.sleep(max(0.0, due - loop.time()))
 
     async def _attempt(self, number: int) -> None:
-        words, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
+        dialect, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
         try:
             channel = await self._channel()
             sent = time.monotonic()
-            status, body = await channel.exchange(words.acquire(self._session, name), TIMEOUT_S)
-            grant = words.granted(status, body)
+            status, body = await channel.exchange(dialect.acquire(self._session, name), TIMEOUT_S)
+            grant = dialect.granted(status, body)
             if grant is None:
                 self._failed(reason_of(status, body))
             else:
                 self.acknowledged.append(Acknowledged(sent, time.monotonic()))
-                await channel.exchange(words.release(self._session, name, grant), TIMEOUT_S)
+                await channel.exchange(dialect.release(self._session, name, grant), TIMEOUT_S)
         except (NoAnswer, OSError) as error:
             self._failed(str(error) or type(error).__name__)
         else:
@@ -260,7 +260,7 @@ def hand_over(contender: Contender, number: int) -> Pause:
     return asyncio.run(_hand_over(contender, number, leader, request(method, path, body)))
 
 
-async def _hand_over(contender: Contender, number: int, leader: int, wish: bytes) -> Pause:
+async def _hand_over(contender: Contender, number: int, leader: int, acquire_body: bytes) -> Pause:
     probes = [Probe(contender.name, port) for port in contender.ports]
     loop = asyncio.get_running_loop()
     try:
@@ -270,7 +270,7 @@ async def _hand_over(contender: Contender, number: int, leader: int, wish: bytes
         await asyncio.sleep(BEFORE_S + AFTER_HANDOVER_S)
         asked = time.monotonic()
         try:
-            status, answer = await channel.exchange(wish, 10.0)
+            status, answer = await channel.exchange(acquire_body, 10.0)
             error = "" if status < 300 else reason_of(status, answer)
         except NoAnswer as missing:
             error = str(missing)

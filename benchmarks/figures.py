@@ -45,11 +45,11 @@ def machine(folder: Path, repository: Path) -> dict[str, object]:
         "processors": os.cpu_count(),
         "processor": _processor(),
         "kernel": platform.release(),
-        "file_system": _said_by(["stat", "--file-system", "--format=%T", str(folder)]),
+        "file_system": _output_of(["stat", "--file-system", "--format=%T", str(folder)]),
         "fdatasync_us": sync_us(folder),
         "load_average": os.getloadavg(),
         "python": platform.python_version(),
-        "commit": _said_by(["git", "-C", str(repository), "describe", "--always", "--dirty"]),
+        "commit": _output_of(["git", "-C", str(repository), "describe", "--always", "--dirty"]),
         **{name: _version(name) for name in known},
     }
 
@@ -61,7 +61,7 @@ def _processor() -> str:
     return platform.machine()
 
 
-def _said_by(command: Sequence[str]) -> str | None:
+def _output_of(command: Sequence[str]) -> str | None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=10)
     except (OSError, subprocess.SubprocessError):

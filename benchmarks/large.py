@@ -50,7 +50,7 @@ EXPIRY_MS = 15_000
 """Cluster time at which a tenth of the sessions expires."""
 
 TTL_MS = 300_000
-PATIENCE_S = 1_800
+START_TIMEOUT_S = 1_800
 SNAPSHOT_ENTRIES = 3_000
 
 
@@ -240,7 +240,7 @@ async def repeat(
 
 async def measure(cluster: LargeCluster, sessions: list[str], size: int, renewals: int) -> str:
     """Run all phases under load, and return the results as Markdown."""
-    async with asyncio.timeout(PATIENCE_S), aiohttp.ClientSession() as http:
+    async with asyncio.timeout(START_TIMEOUT_S), aiohttp.ClientSession() as http:
         run = Run(cluster, http)
         for node in range(cluster.nodes):
             await run.until(node, "/readyz", 200)

@@ -173,7 +173,7 @@ class Locks(Owned):
     def again(self) -> None:
         session = self.owners[-1]
         first = [AcquireLock(session, f"free/{number}") for number in range(PER_ENTRY)]
-        self.two(first, lambda told: ReleaseLock(session, told.name, told.token))  # type: ignore[attr-defined]
+        self.two(first, lambda outcomes: ReleaseLock(session, outcomes.name, outcomes.token))  # type: ignore[attr-defined]
 
 
 class Waiters(Owned):
@@ -183,16 +183,16 @@ class Waiters(Owned):
 
     def prepare(self) -> None:
         self.owners = self.bench.sessions(PER_GROUP)
-        self.doors = [f"door/{number}" for number in range(max(1, self.count // PER_GROUP))]
+        self.gates = [f"door/{number}" for number in range(max(1, self.count // PER_GROUP))]
         (holder,) = self.bench.sessions(1)
         self.held: dict[str, LockGranted] = {}
-        for door in self.doors:
-            self._note(self.bench.apply([AcquireLock(holder, door)]))
+        for gate in self.gates:
+            self._note(self.bench.apply([AcquireLock(holder, gate)]))
 
     def one(self, number: int) -> Command:
-        door = self.doors[number % len(self.doors)]
-        session = self.owners[number // len(self.doors) % PER_GROUP]
-        return AcquireLock(session, door, wait_ms=TTL_MS)
+        gate = self.gates[number % len(self.gates)]
+        session = self.owners[number // len(self.gates) % PER_GROUP]
+        return AcquireLock(session, gate, wait_ms=TTL_MS)
 
     def again(self) -> None:
         # Otherwise, an entry would serve the whole queue.
@@ -224,7 +224,7 @@ class Grants(Owned):
     def again(self) -> None:
         session = self.owners[-1]
         first = [AcquireSemaphore(session, "printers/0")] * PER_ENTRY
-        self.two(first, lambda told: ReleaseSemaphore(session, told.name, told.token))  # type: ignore[attr-defined]
+        self.two(first, lambda outcomes: ReleaseSemaphore(session, outcomes.name, outcomes.token))  # type: ignore[attr-defined]
 
 
 class Tickets(Owned):
@@ -241,7 +241,7 @@ class Tickets(Owned):
         first = [ClaimTicket(session, "gpus/0", another=True)] * PER_ENTRY
         self.two(
             first,
-            lambda told: ReleaseTicket(session, told.name, told.ticket, told.token),  # type: ignore[attr-defined]
+            lambda outcomes: ReleaseTicket(session, outcomes.name, outcomes.ticket, outcomes.token),  # type: ignore[attr-defined]
         )
 
 
@@ -257,8 +257,10 @@ class Jobs(Kind):
     def again(self) -> None:
         bench = self.bench
         bench.apply([PutJob("mail/0", BODY)] * PER_ENTRY)
-        told = bench.apply([ReserveJobs(("mail/0",))] * PER_ENTRY)
-        held = [one for outcome in told if isinstance(outcome, Reserved) for one in outcome.jobs]
+        outcomes = bench.apply([ReserveJobs(("mail/0",))] * PER_ENTRY)
+        held = [
+            one for outcome in outcomes if isinstance(outcome, Reserved) for one in outcome.jobs
+        ]
         bench.apply([DeleteJob(one.job, one.token) for one in held])
 
 
@@ -346,9 +348,9 @@ def measure(
     found: list[Cost] = []
     for name in names:
         for count in sizes:
-            words = [sys.executable, "-m", "benchmarks.machine", name, str(count)]
+            arguments = [sys.executable, "-m", "benchmarks.machine", name, str(count)]
             done = subprocess.run(
-                words,
+                arguments,
                 stdout=subprocess.PIPE,
                 check=True,
                 text=True,

@@ -50,12 +50,12 @@ def start(
         )
 
 
-def end(process: subprocess.Popen[bytes], patience_s: float = 10.0) -> None:
+def end(process: subprocess.Popen[bytes], timeout_s: float = 10.0) -> None:
     """Terminate a child; kill it if it does not end in time."""
     if process.poll() is None:
         process.terminate()
         try:
-            process.wait(patience_s)
+            process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

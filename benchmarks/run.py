@@ -124,40 +124,40 @@ def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) ->
             contender.start()
         versions = [contender.version for contender in running]
         report: dict[str, Any] = {"machine": facts, "versions": versions}
-        _say_machine(facts, versions)
+        _echo_machine(facts, versions)
         time.sleep(SETTLE_S)
         if "idle" in names or "cpu" in names:
             report["idle"] = throughput.measure_idle(running)
-            _say("Idle", throughput.report_idle(report["idle"]))
+            _echo("Idle", throughput.report_idle(report["idle"]))
         for name, title, setups in (
             ("locks", "Lock cycles", _LOCKS),
             ("jobs", "Job cycles", _JOBS),
         ):
             if name in names:
                 report[name] = _cycles(options, _setups(setups, systems))
-                _say(title, throughput.report(report[name]))
+                _echo(title, throughput.report(report[name]))
         if "cpu" in names:
             report["cpu"] = _cpu(options, [*others, systems[Coterie]])
         contenders = [systems[kind] for kind in SYSTEMS["failover"] if kind in systems]
         if "ttl" in names:
             report["endings"] = ttl.measure(contenders[0], rng)
-            _say("Time to live", ttl.report(report["endings"]))
+            _echo("Time to live", ttl.report(report["endings"]))
         if "handover" in names:
             _alternate(options, contenders, report, "handovers", failover.hand_over)
-            _say("Hand-over", failover.report_pauses(report["handovers"], _named(contenders)))
+            _echo("Hand-over", failover.report_pauses(report["handovers"], _named(contenders)))
         if "failover" in names:
             _alternate(options, contenders, report, "kills", failover.kill_leader)
-            _say("Unavailability", failover.report_gaps(report["kills"], _named(contenders)))
+            _echo("Unavailability", failover.report_gaps(report["kills"], _named(contenders)))
     if "machine" in names:
         report["costs"] = machine.measure(_progress)
-        _say("The state", machine.report(report["costs"]))
+        _echo("The state", machine.report(report["costs"]))
     if "restart" in names:
         report["restarts"] = [machine_restart.measure(folder, _progress)]
-        _say("A node with a million jobs", machine_restart.report(report["restarts"][0]))
+        _echo("A node with a million jobs", machine_restart.report(report["restarts"][0]))
     if "profile" in names:
         for checkout in filter(None, (options.beside, REPOSITORY)):
             report["profile"] = profiles.measure(folder, checkout, options.seconds, rng)
-            _say(f"Profile of {checkout}", profiles.report(report["profile"]))
+            _echo(f"Profile of {checkout}", profiles.report(report["profile"]))
     return report
 
 
@@ -204,7 +204,7 @@ def _cpu(options: argparse.Namespace, versions: Sequence[Contender]) -> dict[str
     for client, cases in (("coterie-http", AT_LEADER), ("coterie-sdk", CASES[:1])):
         found[client] = _cycles(options, [Setup(one.name, one, client, cases) for one in versions])
         compared = ("leader_us", "follower_us", "cycles_per_s")
-        _say(f"CPU time with {client}", throughput.report(found[client], compared))
+        _echo(f"CPU time with {client}", throughput.report(found[client], compared))
     return found
 
 
@@ -226,7 +226,7 @@ def _named(contenders: Sequence[Contender]) -> list[str]:
     return [contender.name for contender in contenders]
 
 
-def _say_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
+def _echo_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
     print("# Benchmarks\n")
     print(f"- {', '.join(versions)}")
     for key, value in facts.items():
@@ -238,7 +238,7 @@ def _say_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
         )
 
 
-def _say(title: str, text: str) -> None:
+def _echo(title: str, text: str) -> None:
     print(f"\n## {title}\n\n{text}", flush=True)
 
 

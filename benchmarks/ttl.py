@@ -106,7 +106,7 @@ class _Plan:
 
 
 async def _ending(kind: str, plan: _Plan, together: asyncio.Barrier | None) -> Ending:
-    words, loop = DIALECTS["coterie"], asyncio.get_running_loop()
+    dialect, loop = DIALECTS["coterie"], asyncio.get_running_loop()
     await asyncio.sleep(plan.begins_s)
     _, holder = await loop.create_connection(Channel, "127.0.0.1", plan.holder_port)
     _, waiter = await loop.create_connection(Channel, "127.0.0.1", plan.waiter_port)
@@ -116,25 +116,25 @@ async def _ending(kind: str, plan: _Plan, together: asyncio.Barrier | None) -> E
             await together.wait()
         sent_s = loop.time()
         session = await _opened(holder, plan.ttl_ms)
-        told_s = loop.time()
-        status, body = await holder.exchange(words.acquire(session, plan.name), ANSWER_S)
-        if words.granted(status, body) is None:
+        responded_s = loop.time()
+        status, body = await holder.exchange(dialect.acquire(session, plan.name), ANSWER_S)
+        if dialect.granted(status, body) is None:
             raise Unexpected(f"{status} {body!r}")
-        wish = b'{"session":"%b","wait":"%b"}' % (waiting.encode(), WAIT)
+        acquire_body = b'{"session":"%b","wait":"%b"}' % (waiting.encode(), WAIT)
         path = f"/v1/locks/{plan.name}/acquire"
-        grant = asyncio.create_task(waiter.exchange(request("POST", path, wish), ANSWER_S))
+        grant = asyncio.create_task(waiter.exchange(request("POST", path, acquire_body), ANSWER_S))
         for pause in plan.pauses:
             await asyncio.sleep(pause * plan.ttl_ms / 1_000)
             began_s = loop.time()
-            status, body = await holder.exchange(words.renew(session), ANSWER_S)
-            if not words.renewed(status, body):
+            status, body = await holder.exchange(dialect.renew(session), ANSWER_S)
+            if not dialect.renewed(status, body):
                 raise Unexpected(f"{status} {body!r}")
-            sent_s, told_s = began_s, loop.time()
+            sent_s, responded_s = began_s, loop.time()
         status, body = await grant
         granted_s = loop.time()
-        if words.granted(status, body) is None:
+        if dialect.granted(status, body) is None:
             raise Unexpected(f"{status} {body!r}")
-        await waiter.exchange(words.close(waiting), ANSWER_S)
+        await waiter.exchange(dialect.close(waiting), ANSWER_S)
     finally:
         holder.close()
         waiter.close()
@@ -143,14 +143,14 @@ async def _ending(kind: str, plan: _Plan, together: asyncio.Barrier | None) -> E
         ttl_ms=plan.ttl_ms,
         renewals=len(plan.pauses),
         since_sent_ms=(granted_s - sent_s) * 1_000,
-        since_told_ms=(granted_s - told_s) * 1_000,
+        since_told_ms=(granted_s - responded_s) * 1_000,
     )
 
 
 async def _opened(channel: Channel, ttl_ms: int) -> str:
-    words = DIALECTS["coterie"]
-    status, body = await channel.exchange(words.open(ttl_ms), ANSWER_S)
-    session = words.opened(status, body)
+    dialect = DIALECTS["coterie"]
+    status, body = await channel.exchange(dialect.open(ttl_ms), ANSWER_S)
+    session = dialect.opened(status, body)
     if session is None:
         raise Unexpected(f"{status} {body!r}")
     return session

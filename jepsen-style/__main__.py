@@ -98,7 +98,7 @@ async def _all(plans: Sequence[Plan], tools: Tools) -> int:
     """Run the plans one after the other, and print a table."""
     outcomes = []
     for plan in plans:
-        outcomes.append(outcome := await runner.run(plan, tools, say=_say, makers=_makers(plan)))
+        outcomes.append(outcome := await runner.run(plan, tools, echo=_echo, makers=_makers(plan)))
         _print(outcome)
     if len(outcomes) > 1:
         print()
@@ -115,18 +115,18 @@ async def _side_by_side(plans: Sequence[Plan], jobs: int) -> int:
     room = asyncio.Semaphore(jobs)
 
     async def one(plan: Plan) -> int:
-        words = [*plan.replay.split()[2:], "--slots", str(plan.slots), "--out", str(plan.out)]
+        arguments = [*plan.replay.split()[2:], "--slots", str(plan.slots), "--out", str(plan.out)]
         async with room:
             child = await asyncio.create_subprocess_exec(
                 sys.executable,
                 str(Path(__file__).parent),
-                *words,
+                *arguments,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
                 preexec_fn=processes.dies_with_parent(),
             )
-            said, _ = await child.communicate()
-        print(said.decode(errors="replace"), flush=True)
+            output, _ = await child.communicate()
+        print(output.decode(errors="replace"), flush=True)
         return child.returncode or 0
 
     return max(await asyncio.gather(*map(one, plans)), key=lambda code: (code == 1, code))
@@ -151,7 +151,7 @@ async def _soak(options: argparse.Namespace, tools: Tools) -> int:
             nodes=5 if seed % 5 == 4 else 3,
             slots=options.slots,
         )
-        outcome = await runner.run(plan, tools, say=_say)
+        outcome = await runner.run(plan, tools, echo=_echo)
         outages_ms += outcome.outages_ms
         line = (
             f"{_word(outcome)} {plan.name}: {outcome.operations} operations, "
@@ -286,7 +286,7 @@ def _workloads(text: str, *, is_stock: bool = False) -> list[str]:
     return names
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     print(f"  {text}", flush=True)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from jepsen.clients import PATIENCE_S, Ask, Client, Reply
+from jepsen.clients import TIMEOUT_S, Ask, Client, Reply
 
 
 class Route(NamedTuple):
@@ -90,7 +90,7 @@ ROUTES: Final[Mapping[str, Route]] = {
     "task.read": _read("pools/{key}"),
 }
 
-_UNTOLD: Final[Mapping[str, tuple[str, ...]]] = {
+_UNRECORDED: Final[Mapping[str, tuple[str, ...]]] = {
     # A signed pass is not a fencing token, and is as confidential as a password.
     "room.join": ("token",),
     # The number of clients that wait for this ticket; elsewhere, `waiters` is a list.
@@ -145,7 +145,7 @@ async def call(
     *,
     at: str | None = None,
     retry_s: float = 0.0,
-    patience_s: float = PATIENCE_S,
+    timeout_s: float = TIMEOUT_S,
     request_id: str | None = None,
     headers: Mapping[str, str] | None = None,
     shown: Mapping[str, Any] | None = None,
@@ -173,8 +173,8 @@ async def call(
         ask,
         at=at,
         retry_s=retry_s,
-        patience_s=patience_s,
-        untold=_UNTOLD.get(f, ()),
+        timeout_s=timeout_s,
+        unrecorded=_UNRECORDED.get(f, ()),
     )
 
 

@@ -27,10 +27,10 @@ from jepsen.history import Type
 
 if TYPE_CHECKING:
     # At run time, only workloads import clients.
-    from jepsen.workloads.base import Arena
+    from jepsen.workloads.arena import Arena
 
 CONNECT_S: Final = 1.0
-PATIENCE_S: Final = 3.0
+TIMEOUT_S: Final = 3.0
 """Time limit for one attempt, without its wait."""
 
 AVOID_S: Final = 1.0
@@ -117,12 +117,12 @@ class Links:
 
     Args:
         arena: contains the addresses of the nodes.
-        warp: may change every response. Used by tests that simulate errors, not by runs.
+        reply_filter: may change every response. Used by tests that simulate errors, not by runs.
     """
 
-    def __init__(self, arena: Arena, warp: Callable[[Ask, Reply], Reply] | None = None):
+    def __init__(self, arena: Arena, reply_filter: Callable[[Ask, Reply], Reply] | None = None):
         self.arena = arena
-        self._warp = warp
+        self._reply_filter = reply_filter
         self._pools: dict[int, aiohttp.ClientSession] = {}
         self._channels: dict[tuple[int, str], Channel] = {}
 
@@ -143,15 +143,15 @@ class Links:
         """Return a new process in a slot; the name is part of its random seed."""
         return Client(self, slot % self.arena.slots, name)
 
-    async def send(self, slot: int, node: str, ask: Ask, patience_s: float = PATIENCE_S) -> Reply:
+    async def send(self, slot: int, node: str, ask: Ask, timeout_s: float = TIMEOUT_S) -> Reply:
         """Send a request once and return the result. Network errors are not raised."""
-        reply = await self._send(slot, node, ask, patience_s)
-        return reply if self._warp is None else self._warp(ask, reply)
+        reply = await self._send(slot, node, ask, timeout_s)
+        return reply if self._reply_filter is None else self._reply_filter(ask, reply)
 
-    async def _send(self, slot: int, node: str, ask: Ask, patience_s: float) -> Reply:
+    async def _send(self, slot: int, node: str, ask: Ask, timeout_s: float) -> Reply:
         data = None if ask.body is None else msgspec.json.encode(ask.body)
         timeout = aiohttp.ClientTimeout(
-            total=patience_s + ask.wait_ms / 1_000, sock_connect=CONNECT_S
+            total=timeout_s + ask.wait_ms / 1_000, sock_connect=CONNECT_S
         )
         try:
             if slot % 2 and (channel := self.channel(slot, node)).is_open:
@@ -232,7 +232,7 @@ class Client:
         self.arena = links.arena
         self.slot = slot
         self.name = name
-        self.rng = self.arena.lots(name)
+        self.rng = self.arena.rng_for(name)
         self.process = self.arena.recorder.process()
         self.node = self.rng.choice(self.arena.nodes)
         self._avoided: dict[str, float] = {}
@@ -258,8 +258,8 @@ class Client:
         *,
         at: str | None = None,
         retry_s: float = 0.0,
-        patience_s: float = PATIENCE_S,
-        untold: Container[str] = (),
+        timeout_s: float = TIMEOUT_S,
+        unrecorded: Container[str] = (),
     ) -> Reply:
         """Perform and record one operation.
 
@@ -270,15 +270,15 @@ class Client:
             retry_s: time for which the request is repeated at other nodes while its outcome is
                 unknown or it failed; it remains one operation. Only for reads, requests with an
                 Idempotency-Key, and requests that may take effect twice.
-            patience_s: time limit for one attempt, without its wait.
-            untold: members of the response that are not recorded.
+            timeout_s: time limit for one attempt, without its wait.
+            unrecorded: members of the response that are not recorded.
         """
         recorder = self.arena.recorder
         self.node = at or self.pick()
         named = dict(value) if ask.key is None else {**value, "request_id": ask.key}
         recorder.note(self.process, Type.INVOKE, f, key, named, node=self.node)
         try:
-            reply, attempts = await self._attempts(ask, retry_s, patience_s)
+            reply, attempts = await self._attempts(ask, retry_s, timeout_s)
         except asyncio.CancelledError:
             self._end(Type.INFO, f, key, error="hung_up")
             raise
@@ -288,7 +288,7 @@ class Client:
             kind = Type.FAIL
         result = None
         if kind is not Type.INFO and isinstance(reply.body, dict):
-            result = {name: part for name, part in reply.body.items() if name not in untold}
+            result = {name: part for name, part in reply.body.items() if name not in unrecorded}
         if reply.is_ok:
             result = result or {}
             if reply.index is not None:
@@ -320,7 +320,7 @@ class Client:
             after: str | None = None
             while True:
                 page = ask if after is None else replace(ask, path=f"{ask.path}&after={after}")
-                reply, _ = await self._attempts(page, retry_s, PATIENCE_S)
+                reply, _ = await self._attempts(page, retry_s, TIMEOUT_S)
                 if not reply.is_ok:
                     self._end(Type.FAIL, f, key, error=reply.error)
                     return None
@@ -347,7 +347,7 @@ class Client:
         if kind is Type.INFO:
             self.process = recorder.process()
 
-    async def _attempts(self, ask: Ask, retry_s: float, patience_s: float) -> tuple[Reply, int]:
+    async def _attempts(self, ask: Ask, retry_s: float, timeout_s: float) -> tuple[Reply, int]:
         until = time.monotonic() + retry_s + ask.wait_ms / 1_000
         is_open = False
         pause_s = 0.05
@@ -355,7 +355,7 @@ class Client:
         attempts = 0
         while True:
             attempts += 1
-            reply = await self.links.send(self.slot, self.node, ask, patience_s)
+            reply = await self.links.send(self.slot, self.node, ask, timeout_s)
             if not is_unsettled(reply):
                 return reply, attempts
             self._avoided[self.node] = time.monotonic() + AVOID_S

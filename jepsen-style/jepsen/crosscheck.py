@@ -80,12 +80,12 @@ class Made(msgspec.Struct, frozen=True):
     """A generated history.
 
     Attributes:
-        is_spoilt: a response was changed; the history may still be valid.
+        is_corrupted: a response was changed; the history may still be valid.
     """
 
     model: str
     operations: tuple[Operation, ...]
-    is_spoilt: bool
+    is_corrupted: bool
 
 
 def register_history(rng: random.Random, *, has_cas: bool) -> list[Operation]:
@@ -93,10 +93,10 @@ def register_history(rng: random.Random, *, has_cas: bool) -> list[Operation]:
     values = rng.choice((2, 3, 6))
 
     def ask(rng: random.Random) -> tuple[str, Any]:
-        dice = rng.random()
-        if has_cas and dice < 0.35:
+        draw = rng.random()
+        if has_cas and draw < 0.35:
             return "cas", [rng.randrange(-1, values), rng.randrange(values)]
-        return ("write", rng.randrange(values)) if dice < 0.6 else ("read", None)
+        return ("write", rng.randrange(values)) if draw < 0.6 else ("read", None)
 
     def answer(state: int, f: str, value: Any) -> tuple[Any, int]:
         if f == "write":
@@ -117,15 +117,15 @@ def lock_history(rng: random.Random) -> list[Operation]:
 
     def ask(rng: random.Random) -> tuple[str, Any]:
         session = rng.choice(sessions)
-        dice = rng.random()
-        if dice < 0.45:
+        draw = rng.random()
+        if draw < 0.45:
             mode = "shared" if rng.random() < 0.4 else "exclusive"
             return "acquire", {"session": session, "mode": mode}
-        if dice < 0.75:
+        if draw < 0.75:
             return "release", {"session": session, "token": max(1, known[0] - rng.randrange(3))}
-        if dice < 0.85:
+        if draw < 0.85:
             return "check", {"token": max(1, known[0] - rng.randrange(2))}
-        return ("read", {}) if dice < 0.95 else ("end", {"session": session})
+        return ("read", {}) if draw < 0.95 else ("end", {"session": session})
 
     def answer(state: models.LockState, f: str, value: Any) -> tuple[Any, models.LockState]:
         result = _lock_answer(rng, state, f, value)
@@ -192,13 +192,13 @@ def _run(
     made: list[Operation] = []
     asked = at = process = 0
     while asked < count or in_progress:
-        dice = rng.random()
-        if asked < count and (not in_progress or (dice < 0.4 and len(in_progress) < most)):
+        draw = rng.random()
+        if asked < count and (not in_progress or (draw < 0.4 and len(in_progress) < most)):
             f, value = ask(rng)
             in_progress.append([process, f, value, at, None, False])
             process += 1
             asked += 1
-        elif lost and dice < 0.45:
+        elif lost and draw < 0.45:
             late = lost.pop(rng.randrange(len(lost)))
             _, state = answer(state, late[1], late[2])
         else:
@@ -218,12 +218,12 @@ def _run(
     return sorted(made, key=lambda operation: operation.start)
 
 
-def spoil(rng: random.Random, operations: Sequence[Operation]) -> list[Operation]:
+def corrupt(rng: random.Random, operations: Sequence[Operation]) -> list[Operation]:
     """Change the response of one operation, or its time; often, the history is then invalid."""
-    spoilt = list(operations)
+    corrupted = list(operations)
     for _ in range(rng.choice((1, 1, 2))):
-        at = rng.randrange(len(spoilt))
-        one = spoilt[at]
+        at = rng.randrange(len(corrupted))
+        one = corrupted[at]
         changed: dict[str, Any] = {}
         same = [o.result for o in operations if o.f == one.f and not o.is_open]
         if one.end is not None and rng.random() < 0.75 and same:
@@ -233,8 +233,8 @@ def spoil(rng: random.Random, operations: Sequence[Operation]) -> list[Operation
             # starts directly before its end.
             later = rng.random() < 0.5
             changed = {"start": one.end} if later else {"end": one.start}
-        spoilt[at] = msgspec.structs.replace(one, **changed)
-    return _spread(spoilt)
+        corrupted[at] = msgspec.structs.replace(one, **changed)
+    return _spread(corrupted)
 
 
 def _spread(operations: Sequence[Operation]) -> list[Operation]:
@@ -266,11 +266,11 @@ def make(seed: int) -> Made:
         operations = lock_history(rng)
     else:
         operations = register_history(rng, has_cas=kind == "cas")
-    is_spoilt = rng.random() < 0.6
-    if is_spoilt:
-        operations = spoil(rng, operations)
+    is_corrupted = rng.random() < 0.6
+    if is_corrupted:
+        operations = corrupt(rng, operations)
     model = "lock" if kind == "lock" else "register"
-    return Made(model, tuple(operations), is_spoilt)
+    return Made(model, tuple(operations), is_corrupted)
 
 
 # The two checkers.
@@ -328,7 +328,7 @@ class Result(msgspec.Struct):
 
     histories: int = 0
     illegal: int = 0
-    spoilt: int = 0
+    corrupted: int = 0
     by_model: dict[str, int] = {}
     differing: list[int] = []
     wronged: list[int] = []
@@ -336,9 +336,9 @@ class Result(msgspec.Struct):
     theirs_s: float = 0.0
 
     def __str__(self) -> str:
-        models_told = ", ".join(f"{count} {name}" for name, count in sorted(self.by_model.items()))
+        models_text = ", ".join(f"{count} {name}" for name, count in sorted(self.by_model.items()))
         return (
-            f"{self.histories} histories ({models_told}; {self.spoilt} corrupted, {self.illegal} "
+            f"{self.histories} histories ({models_text}; {self.corrupted} corrupted, {self.illegal} "
             f"invalid): {len(self.differing)} different results, {len(self.wronged)} valid ones "
             f"called invalid; this package {self.ours_s:.1f} s, Porcupine {self.theirs_s:.1f} s"
         )
@@ -358,11 +358,11 @@ def compare(program: Path, seeds: Sequence[int]) -> Result:
         for seed, made, one, two in zip(some, histories, mine, other, strict=True):
             result.histories += 1
             result.by_model[made.model] = result.by_model.get(made.model, 0) + 1
-            result.spoilt += made.is_spoilt
+            result.corrupted += made.is_corrupted
             result.illegal += not two
             if one is not two:
                 result.differing.append(seed)
-            if not made.is_spoilt and not one:
+            if not made.is_corrupted and not one:
                 result.wronged.append(seed)
     return result
 

@@ -39,7 +39,7 @@ from jepsen.verdicts import Verdict, accept, reject, undecided
 
 State = TypeVar("State", bound=Hashable)
 
-LOOK_AT_CLOCK_EVERY: Final = 2_048
+READ_CLOCK_EVERY: Final = 2_048
 ROWS: Final = (1, 2, 4)
 """Numbers of consecutive open operations that are tried first: usually one is sufficient, and there
 are too many sets of several."""
@@ -257,7 +257,7 @@ class _Search(Generic[State]):
                     taken -= 1
                 continue
             tries += 1
-            if tries % LOOK_AT_CLOCK_EVERY == 0 and self._is_late():
+            if tries % READ_CLOCK_EVERY == 0 and self._is_late():
                 best = max(best, self._taken(stack[:-1]), key=len)
                 return Answer(None, best, self._stuck(best), tries)
             candidate = choice.candidates[choice.tried]
@@ -466,7 +466,7 @@ def judge(
             return _complain(check, model, key, operations, lines)
         if answer.valid is None:
             figures.late.append(key)
-    told = (
+    summary = (
         f"{figures.operations} operations ({figures.open} open) on {figures.keys} keys as a "
         f"{model.name}, {figures.tries} steps"
     )
@@ -474,8 +474,8 @@ def judge(
         late = ", ".join(figures.late[:5])
         return undecided(check, f"{len(figures.late)} keys took more than {budget_s:g} s: {late}")
     if not figures.operations:
-        return undecided(check, f"nothing to check: {told}")
-    return accept(check, told)
+        return undecided(check, f"nothing to check: {summary}")
+    return accept(check, summary)
 
 
 def _complain(
@@ -488,11 +488,11 @@ def _complain(
     small = shrink(model, operations)
     answer = search(model, small)
     shown = [operation for operation in small if operation.process >= 0]
-    notes = ["the longest possible order: " + _told([small[n] for n in answer.order])]
-    notes.append("none of these can follow: " + _told([small[n] for n in answer.stuck]))
+    notes = ["the longest possible order: " + _describe([small[n] for n in answer.order])]
+    notes.append("none of these can follow: " + _describe([small[n] for n in answer.stuck]))
     unseen = [operation for operation in small if operation.process < 0]
     if unseen:
-        notes.append("open operations that may have taken effect: " + _told(unseen))
+        notes.append("open operations that may have taken effect: " + _describe(unseen))
     return reject(
         check,
         f'no order of the {len(operations)} operations on "{key}" is possible for one '
@@ -512,13 +512,13 @@ def lines_of(operations: Iterable[Operation], lines: Sequence[Line]) -> list[Lin
     return found
 
 
-def _told(operations: Sequence[Operation]) -> str:
+def _describe(operations: Sequence[Operation]) -> str:
     most = 12
-    told = [
+    summary = [
         f"{o.f} {o.value} -> {'?' if o.is_open else o.result} (process {o.process})"
         for o in operations[-most:]
     ]
-    return ("… " if len(operations) > most else "") + ("; ".join(told) or "nothing")
+    return ("… " if len(operations) > most else "") + ("; ".join(summary) or "nothing")
 
 
 def _opened(operation: Operation) -> Operation:

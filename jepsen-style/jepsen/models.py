@@ -185,12 +185,12 @@ def _check(state: LockState, operation: Operation) -> bool:
 def _read(state: LockState, operation: Operation) -> LockStep:
     if operation.is_open or refused(operation.result):
         return True, state
-    told = {holder["session"]: holder for holder in operation.result["holders"]}
-    if set(told) != {grant.session for grant in state.grants}:
+    reported = {holder["session"]: holder for holder in operation.result["holders"]}
+    if set(reported) != {grant.session for grant in state.grants}:
         return False, state
     grants, last = [], state.last
     for grant in state.grants:
-        holder = told[grant.session]
+        holder = reported[grant.session]
         if (holder.get("mode", "exclusive") == "shared") != grant.shared:
             return False, state
         if grant.token == UNKNOWN:
@@ -290,7 +290,7 @@ def _semaphore_step(state: SemaphoreState, operation: Operation) -> tuple[bool, 
         case "end":
             return True, _without(state, operation)
         case _:
-            return _look(state, operation)
+            return _check_view(state, operation)
 
 
 def _take(state: SemaphoreState, operation: Operation) -> tuple[bool, SemaphoreState]:
@@ -300,8 +300,8 @@ def _take(state: SemaphoreState, operation: Operation) -> tuple[bool, SemaphoreS
         free = result.get("free")
         if free is None or state.limit is None:
             return True, state
-        is_told = result.get("limit", state.limit) == state.limit
-        return is_told and free == max(0, state.limit - state.held), state
+        is_reported = result.get("limit", state.limit) == state.limit
+        return is_reported and free == max(0, state.limit - state.held), state
     if state.limit is None or state.held + units > state.limit or value["session"] in state.gone:
         return False, state
     if operation.is_open:
@@ -330,12 +330,12 @@ def _give(state: SemaphoreState, operation: Operation) -> tuple[bool, SemaphoreS
     return True, state._replace(grants=tuple(grants))
 
 
-def _look(state: SemaphoreState, operation: Operation) -> tuple[bool, SemaphoreState]:
+def _check_view(state: SemaphoreState, operation: Operation) -> tuple[bool, SemaphoreState]:
     result = operation.result
     if operation.is_open or refused(result):
         return True, state
-    told = sorted((h["session"], h.get("units", 1)) for h in result["holders"])
-    if told != sorted((g.session, g.units) for g in state.grants):
+    reported = sorted((h["session"], h.get("units", 1)) for h in result["holders"])
+    if reported != sorted((g.session, g.units) for g in state.grants):
         return False, state
     tokens = {h["token"] for h in result["holders"]}
     if any(g.token != UNKNOWN and g.token not in tokens for g in state.grants):
@@ -438,7 +438,7 @@ def _job_topics(operation: Operation) -> Iterable[Hashable]:
     return ()
 
 
-def _is_look(operation: Operation) -> bool:
+def _is_view(operation: Operation) -> bool:
     return operation.f in {"read", "touch"} or bool(refused(operation.result))
 
 
@@ -447,4 +447,4 @@ def job() -> Model[frozenset[JobState]]:
     {token}, "cancel" → {cancelled}, "read". There may be unknown reservations, and reservations
     time out, so its state is a set of possible states.
     """
-    return nondeterministic("job", (JobState(),), _job_steps, _job_topics, _is_look)
+    return nondeterministic("job", (JobState(),), _job_steps, _job_topics, _is_view)

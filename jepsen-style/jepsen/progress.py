@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import TypeVar
 
 STILL_S = 90.0
-LOOK_EVERY_S = 0.05
+POLL_EVERY_S = 0.05
 _WATCH_EVERY_S = 0.25
 
 T = TypeVar("T")
@@ -67,22 +67,22 @@ async def until(
         AssertionError: progress has stopped. Exceptions of the condition are passed on.
     """
 
-    async def look() -> T:
+    async def poll() -> T:
         while not (answer := await condition()):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_EVERY_S)
         return answer
 
-    looking = asyncio.create_task(look())
+    polling = asyncio.create_task(poll())
     marks, since_s = moved.marks, clock()
     try:
         # The condition may take long, or never return.
-        while not (await asyncio.wait({looking}, timeout=_WATCH_EVERY_S))[0]:
+        while not (await asyncio.wait({polling}, timeout=_WATCH_EVERY_S))[0]:
             now_s = clock()
             if moved.marks > marks:
                 marks, since_s = moved.marks, now_s
             elif now_s - since_s >= still_s:
                 raise AssertionError(f"no progress for {still_s:g} s: {what}")
-        return looking.result()
+        return polling.result()
     finally:
-        looking.cancel()
-        await asyncio.gather(looking, return_exceptions=True)
+        polling.cancel()
+        await asyncio.gather(polling, return_exceptions=True)

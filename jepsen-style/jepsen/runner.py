@@ -37,17 +37,18 @@ from jepsen.system import COTERIE, System
 from jepsen.testbed import Testbed
 from jepsen.toxiproxy import Server
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.base import Arena, Workload
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import Workload
 
 CALM_S: Final = 4.0
 """The load continues for this time after the end of all faults, to show whether the cluster
 recovers."""
 
-LAST_WORDS_S: Final = 60.0
+SHUTDOWN_S: Final = 60.0
 """Time limit for a workload to end after `stop` is set; otherwise the run has failed."""
 
 SETTLE_S: Final = 300.0
-LOOK_EVERY_S: Final = 0.5
+POLL_EVERY_S: Final = 0.5
 ELECTION_MS: Final = 900
 
 HELD_MOST: Final = {"descriptors": (400, "open"), "memory": (700, "MiB")}
@@ -93,16 +94,16 @@ class Plan:
     @property
     def replay(self) -> str:
         """Return the command that repeats the run, with the same random numbers and faults."""
-        words = [f"python jepsen-style --workload {self.workload}"]
-        words.append(f"--kills {self.kills}" if self.kills else f"--nemesis {self.nemesis}")
-        words.append(f"--seed {self.seed}")
+        arguments = [f"python jepsen-style --workload {self.workload}"]
+        arguments.append(f"--kills {self.kills}" if self.kills else f"--nemesis {self.nemesis}")
+        arguments.append(f"--seed {self.seed}")
         if not self.kills:
-            words.append(f"--minutes {self.minutes:g}")
+            arguments.append(f"--minutes {self.minutes:g}")
         if self.nodes != 3:
-            words.append(f"--nodes {self.nodes}")
-        if self.system.words:
-            words.append(self.system.words)
-        return " ".join(words)
+            arguments.append(f"--nodes {self.nodes}")
+        if self.system.options:
+            arguments.append(self.system.options)
+        return " ".join(arguments)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,13 +182,13 @@ async def run(
     plan: Plan,
     tools: Tools,
     *,
-    say: Callable[[str], None] = print,
+    echo: Callable[[str], None] = print,
     makers: dict[str, Callable[[], Workload]] | None = None,
 ) -> Outcome:
     """Perform one run, and write its folder.
 
     Args:
-        say: called with a message for each step.
+        echo: called with a message for each step.
         makers: workloads by name; by default all.
     """
     began_s = time.monotonic()
@@ -200,14 +201,14 @@ async def run(
     known = workloads.WORKLOADS if makers is None else makers
     workload = known[plan.workload]()
     try:
-        await _on_a_cluster(plan, tools, workload, recorder, notes, folder, say)
+        await _on_a_cluster(plan, tools, workload, recorder, notes, folder, echo)
     # The reports are most important for a failed run.
     except Exception as error:  # noqa: BLE001
-        notes.trouble = _told(error)
+        notes.trouble = _describe(error)
     finally:
         recorder.close()
     lines = recorder.lines
-    say("judging" if not notes.trouble else f"problem: {notes.trouble[:300]}")
+    echo("judging" if not notes.trouble else f"problem: {notes.trouble[:300]}")
     always: list[Checker] = [Replicas(), Progress(), Hygiene()]
     if plan.system.has_probes:
         always += Status(), OneCluster()
@@ -215,7 +216,7 @@ async def run(
         always.append(Elections())
     if any(line.f == "backup.restored" for line in lines):
         always.append(Backups())
-    notes.verdicts += await asyncio.to_thread(_judged, workload, lines, always)
+    notes.verdicts += await asyncio.to_thread(_verdicts, workload, lines, always)
     if not notes.outages_ms:
         notes.outages_ms = outages(lines)
     facts = reports.Facts(
@@ -254,7 +255,7 @@ async def _on_a_cluster(
     recorder: Recorder,
     notes: _Notes,
     folder: Path,
-    say: Callable[[str], None],
+    echo: Callable[[str], None],
 ) -> None:
     """Perform all steps between the start and the end of the nodes."""
     # Clients and faults have separate random numbers, so a change of one does not affect the other.
@@ -274,7 +275,7 @@ async def _on_a_cluster(
         recorder.note(FACTS, Type.INFO, "node.watched", "", {"nodes": list(bed.members)})
         try:
             async with _watched(bed, recorder):
-                await _under_load(plan, tools, workload, bed, arena, notes, say)
+                await _under_load(plan, tools, workload, bed, arena, notes, echo)
         finally:
             _last_facts(bed, recorder, notes)
 
@@ -292,14 +293,14 @@ async def _under_load(
     bed: Testbed,
     arena: Arena,
     notes: _Notes,
-    say: Callable[[str], None],
+    echo: Callable[[str], None],
 ) -> None:
     recorder = arena.recorder
-    say(f"{plan.name}: preparing")
+    echo(f"{plan.name}: preparing")
     await workload.prepare(arena)
     load = asyncio.create_task(workload.run(arena))
     try:
-        say(f"{plan.name}: under faults")
+        echo(f"{plan.name}: under faults")
         if plan.kills:
             kills = LeaderKills(plan.kills, plan.seed)
             try:
@@ -311,15 +312,15 @@ async def _under_load(
             nemesis = _nemesis(plan, tools, arena)
             stop = asyncio.Event()
             asyncio.get_running_loop().call_later(plan.minutes * 60, stop.set)
-            lots = random.Random(f"{plan.seed}/nemesis")
+            nemesis_rng = random.Random(f"{plan.seed}/nemesis")
             try:
                 if nemesis.lanes:
-                    await _while_alive(load, nemesis.run(bed, lots, recorder, stop))
+                    await _while_alive(load, nemesis.run(bed, nemesis_rng, recorder, stop))
                 await _while_alive(load, _set(stop))
             finally:
                 notes.counts |= nemesis.counts
                 await nemesis.heal(bed)
-        say(f"{plan.name}: healing")
+        echo(f"{plan.name}: healing")
         await bed.heal()
         notes.healed_s = await bed.until_served()
         recorder.note(
@@ -331,19 +332,19 @@ async def _under_load(
         )
         await _while_alive(load, asyncio.sleep(CALM_S))
         arena.stop.set()
-        async with asyncio.timeout(LAST_WORDS_S):
+        async with asyncio.timeout(SHUTDOWN_S):
             await load
     finally:
         arena.stop.set()
         load.cancel()
         await asyncio.gather(load, return_exceptions=True)
-    say(f"{plan.name}: last reads")
+    echo(f"{plan.name}: last reads")
     async with asyncio.timeout(SETTLE_S):
         await workload.settle(arena)
     for name, view in (await bed.until_level()).items():
         value = {"index": view.applied, "digest": view.digest, "final": True}
         recorder.note(FACTS, Type.INFO, "node.digest", name, value)
-    _tell_leaks(bed, recorder)
+    _record_leaks(bed, recorder)
     # A node that does not stop on SIGTERM counts as crashed.
     await asyncio.gather(*(bed.terminate(name) for name in bed.running))
 
@@ -376,15 +377,15 @@ async def _watched(bed: Testbed, recorder: Recorder) -> AsyncIterator[None]:
     """
 
     async def crashes() -> None:
-        told = 0
+        recorded = 0
         while True:
-            told = _tell_crashes(bed, recorder, told)
-            await asyncio.sleep(LOOK_EVERY_S)
+            recorded = _record_crashes(bed, recorder, recorded)
+            await asyncio.sleep(POLL_EVERY_S)
 
-    async def looks(name: str) -> None:
+    async def poll_views(name: str) -> None:
         while True:
-            await _look_at(bed, recorder, name)
-            await asyncio.sleep(LOOK_EVERY_S)
+            await _record_view(bed, recorder, name)
+            await asyncio.sleep(POLL_EVERY_S)
 
     async def reads(name: str) -> None:
         while True:
@@ -393,13 +394,13 @@ async def _watched(bed: Testbed, recorder: Recorder) -> AsyncIterator[None]:
                 outcome = await bed.read(name)
                 value = {"outcome": outcome, "asked_ns": asked_ns}
                 recorder.note(FACTS, Type.INFO, "node.read", name, value)
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_EVERY_S)
 
     async def watch() -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(crashes())
             for name in bed.members:
-                group.create_task(looks(name))
+                group.create_task(poll_views(name))
                 if bed.system.has_probes:
                     group.create_task(reads(name))
 
@@ -412,13 +413,13 @@ async def _watched(bed: Testbed, recorder: Recorder) -> AsyncIterator[None]:
             await task
 
 
-async def _look_at(bed: Testbed, recorder: Recorder, name: str) -> None:
+async def _record_view(bed: Testbed, recorder: Recorder, name: str) -> None:
     """Record the status reported by a node, and the known state of the leader in it."""
     asked_ns = time.monotonic_ns() - recorder.began_ns
     gone_ms = {other: bed.gone_ms(other) for other in bed.members}
     shut_ms = {other: bed.shut_ms(name, other) for other in bed.members}
     is_late = bed.is_late
-    view = await bed.look(name)
+    view = await bed.view(name)
     if view is None:
         return
     value = {"index": view.applied, "digest": view.digest, "term": view.term}
@@ -441,14 +442,14 @@ async def _look_at(bed: Testbed, recorder: Recorder, name: str) -> None:
     recorder.note(FACTS, Type.INFO, "node.view", name, value)
 
 
-def _tell_crashes(bed: Testbed, recorder: Recorder, told: int) -> int:
-    for end in bed.crashes[told:]:
-        value = {"exit": end.returncode, "why": end.why, "log": [word[:500] for word in end.words]}
+def _record_crashes(bed: Testbed, recorder: Recorder, recorded: int) -> int:
+    for end in bed.crashes[recorded:]:
+        value = {"exit": end.returncode, "why": end.why, "log": [line[:500] for line in end.output]}
         recorder.note(FACTS, Type.INFO, "node.crash", end.node, value)
     return len(bed.crashes)
 
 
-def _tell_leaks(bed: Testbed, recorder: Recorder) -> None:
+def _record_leaks(bed: Testbed, recorder: Recorder) -> None:
     """Record nodes that use far more resources than a few clients need."""
     for name in bed.running:
         for what, (most, unit) in HELD_MOST.items():
@@ -460,14 +461,14 @@ def _tell_leaks(bed: Testbed, recorder: Recorder) -> None:
 
 def _last_facts(bed: Testbed, recorder: Recorder, notes: _Notes) -> None:
     """Record the final state of the nodes."""
-    told = sum(line.f == "node.crash" and line.process == FACTS for line in recorder.lines)
-    _tell_crashes(bed, recorder, told)
+    recorded = sum(line.f == "node.crash" and line.process == FACTS for line in recorder.lines)
+    _record_crashes(bed, recorder, recorded)
     for name, text in bed.complaints:
         recorder.note(FACTS, Type.INFO, "node.traceback", name, {"text": text})
     notes.leaders = sorted(
         (
             reports.Leader(time_ns=max(0, at_ns - recorder.began_ns), term=term, node=node)
-            for term, who in bed.watch.reigns.items()
+            for term, who in bed.watch.leaders.items()
             for node, at_ns in who.items()
         ),
         key=lambda leader: leader.time_ns,
@@ -477,16 +478,20 @@ def _last_facts(bed: Testbed, recorder: Recorder, notes: _Notes) -> None:
 
 def _one_leader_per_term(bed: Testbed) -> Verdict:
     check = "K14 election safety"
-    looks, reigns = bed.watch.looks, bed.watch.reigns
+    count, leaders = bed.watch.count, bed.watch.leaders
     torn = bed.watch.torn_terms
     if torn:
         return reject(check, f"two nodes were leader in the same term: {torn}", [])
-    if not reigns:
-        return undecided(check, f"no leader was seen in {looks} responses of nodes")
-    return accept(check, f"{len(reigns)} terms with one leader each, in {looks} responses of nodes")
+    if not leaders:
+        return undecided(check, f"no leader was seen in {count} responses of nodes")
+    return accept(
+        check, f"{len(leaders)} terms with one leader each, in {count} responses of nodes"
+    )
 
 
-def _judged(workload: Workload, lines: Sequence[Line], always: Sequence[Checker]) -> list[Verdict]:
+def _verdicts(
+    workload: Workload, lines: Sequence[Line], always: Sequence[Checker]
+) -> list[Verdict]:
     """Return the verdicts of the workload's checkers and of those for every run; a checker with an
     exception is undecided.
     """
@@ -495,13 +500,15 @@ def _judged(workload: Workload, lines: Sequence[Line], always: Sequence[Checker]
         asked = workload.checkers()
     # An error in one checker must not hide the results of the others.
     except Exception as error:  # noqa: BLE001
-        verdicts.append(undecided("checkers", f"the checkers cannot be created: {_told(error)}"))
+        verdicts.append(
+            undecided("checkers", f"the checkers cannot be created: {_describe(error)}")
+        )
         asked = ()
     for name, checker in {one.name: one for one in (*asked, *always)}.items():
         try:
             verdicts.append(checker.check(lines))
         except Exception as error:  # noqa: BLE001
-            verdicts.append(undecided(name, f"the checker failed: {_told(error)}"))
+            verdicts.append(undecided(name, f"the checker failed: {_describe(error)}"))
     return verdicts
 
 
@@ -541,7 +548,7 @@ def _healing(healed_s: float | None) -> str:
     return f"after the end of all faults, every node was ready within {healed_s:.1f} s"
 
 
-def _told(error: BaseException) -> str:
+def _describe(error: BaseException) -> str:
     """Return an exception and its cause in one line."""
     parts: list[str] = []
     seen: BaseException | None = error

@@ -18,14 +18,14 @@ class System:
         name: suffix for the names of runs; empty for Coterie.
         arguments: arguments for Python, before `--config FILE`.
         environ: additional environment variables.
-        words: command line options that select this system.
+        options: command line options that select this system.
         has_probes: it supports `init`, `/readyz` and reads of locks, like Coterie.
     """
 
     name: str
     arguments: tuple[str, ...]
     environ: tuple[tuple[str, str], ...] = ()
-    words: str = ""
+    options: str = ""
     has_probes: bool = True
 
 

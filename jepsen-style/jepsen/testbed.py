@@ -60,14 +60,14 @@ SPARES: Final = 2
 STOP_S: Final = 40.0
 """A node stops within its drain timeout; this is much longer."""
 
-_LOOK_S: Final = 1.5
+_STATUS_S: Final = 1.5
 _READ_S: Final = 4.0
 """Longer than the request timeout of a node (see the settings)."""
 
 _LATE_NS: Final = 3_000_000_000
 """Delayed data may still arrive for this time after the end of a fault."""
 
-_WORDS_KEPT: Final = 400
+_LINES_KEPT: Final = 400
 _BOTH: Final[tuple[Stream, ...]] = ("upstream", "downstream")
 
 
@@ -83,7 +83,7 @@ class End:
         at_ns: time from `time.monotonic_ns`.
         returncode: negative for a signal.
         expected: whether it was stopped intentionally, or a fault explains its end.
-        words: the end of its output.
+        output: the end of its output.
         why: additional information.
     """
 
@@ -91,11 +91,11 @@ class End:
     at_ns: int
     returncode: int
     expected: bool
-    words: tuple[str, ...] = ()
+    output: tuple[str, ...] = ()
     why: str = ""
 
     def __str__(self) -> str:
-        last = f': "{self.words[-1][:300]}"' if self.words else ""
+        last = f': "{self.output[-1][:300]}"' if self.output else ""
         return f"{self.node} {processes.ending_of(self.returncode)}{last}"
 
 
@@ -134,27 +134,27 @@ class Watch:
     """The status reports of all nodes, to detect contradictions.
 
     Attributes:
-        reigns: by term, the nodes that reported to be its leader, and the first time
+        leaders: by term, the nodes that reported to be its leader, and the first time
             (`time.monotonic_ns`).
         digests: by log position and digest, the nodes that reported them.
-        looks: number of reports.
+        count: number of reports.
     """
 
-    reigns: dict[int, dict[str, int]] = field(default_factory=dict)
+    leaders: dict[int, dict[str, int]] = field(default_factory=dict)
     digests: dict[int, dict[str, set[str]]] = field(default_factory=dict)
-    looks: int = 0
+    count: int = 0
 
     def note(self, view: View) -> None:
         """Store the report of a node."""
-        self.looks += 1
+        self.count += 1
         if view.leads:
-            self.reigns.setdefault(view.term, {}).setdefault(view.node, time.monotonic_ns())
+            self.leaders.setdefault(view.term, {}).setdefault(view.node, time.monotonic_ns())
         self.digests.setdefault(view.applied, {}).setdefault(view.digest, set()).add(view.node)
 
     @property
     def torn_terms(self) -> dict[int, dict[str, int]]:
         """Return terms with more than one leader."""
-        return {term: who for term, who in self.reigns.items() if len(who) > 1}
+        return {term: who for term, who in self.leaders.items() if len(who) > 1}
 
     @property
     def diverged(self) -> dict[int, dict[str, set[str]]]:
@@ -214,7 +214,7 @@ class Testbed(LocalCluster):
             LocalMember(f"n{number}", Address(HOST, ports.pop()), Address(HOST, ports.pop()))
             for number in range(1, nodes + 1)
         ]
-        super().__init__(folder / "nodes", members, on_line=self._heard, on_end=self._ended)
+        super().__init__(folder / "nodes", members, on_line=self._on_line, on_end=self._ended)
         self.root = folder
         self.slots = slots
         self.equipment = frozenset(equipment)
@@ -238,8 +238,8 @@ class Testbed(LocalCluster):
         self._aborted: set[str] = set()
         self._settings_of_all = {**SETTINGS, **(settings or {})}
         self._excused: dict[str, set[int]] = {name: set() for name in self.members}
-        self._words: dict[str, deque[str]] = {
-            name: deque(maxlen=_WORDS_KEPT) for name in self.members
+        self._output: dict[str, deque[str]] = {
+            name: deque(maxlen=_LINES_KEPT) for name in self.members
         }
         self._logs: dict[str, IO[str]] = {}
         self._http: aiohttp.ClientSession | None = None
@@ -331,7 +331,7 @@ class Testbed(LocalCluster):
             self._processes[name] = process
             self._watchers[name] = asyncio.create_task(self._watch(name, process))
 
-    async def tool(self, *words: str) -> None:
+    async def tool(self, *arguments: str) -> None:
         """Run a command of the system under test.
 
         Raises:
@@ -340,7 +340,7 @@ class Testbed(LocalCluster):
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             *self.system.arguments[:-1],
-            *words,
+            *arguments,
             env=self._environ(self.names[0], preloads=False),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
@@ -348,14 +348,16 @@ class Testbed(LocalCluster):
             preexec_fn=processes.dies_with_parent(),
         )
         try:
-            said, _ = await process.communicate()
+            printed, _ = await process.communicate()
         except asyncio.CancelledError:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.communicate()
             raise
         if process.returncode:
-            raise RuntimeError(f"coterie {words[0]}: exit code {process.returncode}: {said!r}")
+            raise RuntimeError(
+                f"coterie {arguments[0]}: exit code {process.returncode}: {printed!r}"
+            )
 
     async def change_members(self, *command: str) -> None:
         """Run `coterie members`, and wait for the result.
@@ -436,11 +438,11 @@ class Testbed(LocalCluster):
 
         Nodes in `held` remain stopped: the fault that holds them starts them.
         """
-        await self.mend_all()
+        await self.repair_all()
         self.resume(*tuple(self.paused))
         for name in self.members:
-            self.disks[name].behave()
-            self.clocks[name].behave()
+            self.disks[name].reset_faults()
+            self.clocks[name].reset_faults()
         await self.start(*(name for name in self.names if name not in self.held))
 
     def excuse(self, name: str, *returncodes: int) -> None:
@@ -458,11 +460,11 @@ class Testbed(LocalCluster):
         """Drop the data of one or both streams while connections stay open."""
         streams = _BOTH if stream is None else (stream,)
 
-        def swallow(link: Link) -> None:
+        def drop(link: Link) -> None:
             for one in streams:
                 link.silence(one)
 
-        await self._do(links, swallow)
+        await self._do(links, drop)
         self._close(links, streams)
 
     async def poison(self, kind: str, *links: Link, stream: Stream, **attributes: int) -> None:
@@ -470,7 +472,7 @@ class Testbed(LocalCluster):
         self._poisoned |= {link.name for link in links if link in self.peers.values()}
         await self._do(links, lambda link: link.add(kind, stream, **attributes))
 
-    async def mend(self, *links: Link) -> None:
+    async def repair(self, *links: Link) -> None:
         """End all faults of these links."""
         names = {link.name for link in links}
         self._shut_ns = {key: at for key, at in self._shut_ns.items() if key[0] not in names}
@@ -480,14 +482,14 @@ class Testbed(LocalCluster):
             self._poisoned -= names
             self._late_until_ns = time.monotonic_ns() + _LATE_NS
 
-    async def mend_all(self) -> None:
+    async def repair_all(self) -> None:
         """End all faults of all links."""
         links = (*self.peers.values(), *self.clients.values())
-        await self.mend(*(link for link in links if link.name in self._touched))
+        await self.repair(*(link for link in links if link.name in self._touched))
 
-    async def mend_all_clients(self) -> None:
+    async def repair_clients(self) -> None:
         """End all faults of the clients' links."""
-        await self.mend(*(link for link in self.clients.values() if link.name in self._touched))
+        await self.repair(*(link for link in self.clients.values() if link.name in self._touched))
 
     def between(self, some: Iterable[str], others: Iterable[str]) -> list[Link]:
         """Return all links between two groups of nodes, in both directions."""
@@ -564,7 +566,7 @@ class Testbed(LocalCluster):
         except (aiohttp.ClientError, OSError, msgspec.DecodeError):
             return "unreachable"
 
-    async def look(self, name: str) -> View | None:
+    async def view(self, name: str) -> View | None:
         """Return the cluster as reported by a node, without its link; None if it does not respond
         soon.
         """
@@ -585,7 +587,7 @@ class Testbed(LocalCluster):
 
     async def views(self) -> dict[str, View]:
         """Return the reports of all nodes that respond."""
-        found = await asyncio.gather(*(self.look(name) for name in self.names))
+        found = await asyncio.gather(*(self.view(name) for name in self.names))
         return {view.node: view for view in found if view is not None}
 
     async def leader(self) -> str | None:
@@ -696,9 +698,9 @@ class Testbed(LocalCluster):
         except OSError:
             return {"descriptors": 0, "memory": 0}
 
-    def words(self, name: str) -> tuple[str, ...]:
+    def output(self, name: str) -> tuple[str, ...]:
         """Return the end of a node's output, oldest line first."""
-        return tuple(self._words[name])
+        return tuple(self._output[name])
 
     @property
     def crashes(self) -> list[End]:
@@ -714,7 +716,7 @@ class Testbed(LocalCluster):
             self._logs[name] = file.open("a", encoding="utf-8", buffering=1)
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, force_close=True),
-            timeout=aiohttp.ClientTimeout(total=_LOOK_S),
+            timeout=aiohttp.ClientTimeout(total=_STATUS_S),
         )
         return self
 
@@ -779,8 +781,8 @@ class Testbed(LocalCluster):
             kept["LD_PRELOAD"] = " ".join(preloaded)
         return kept | dict(self.system.environ)
 
-    def _heard(self, name: str, line: str) -> None:
-        self._words[name].append(line)
+    def _on_line(self, name: str, line: str) -> None:
+        self._output[name].append(line)
         self._logs[name].write(line + "\n")
         if '"event":"serving"' in line:
             self.progress.mark()
@@ -796,7 +798,7 @@ class Testbed(LocalCluster):
         if name in self._aborted:
             return False
         return line.startswith(("Traceback", "Fatal Python error")) or any(
-            word in line for word in ('"exception"', "never awaited", "never retrieved")
+            text in line for text in ('"exception"', "never awaited", "never retrieved")
         )
 
     def _ended(self, name: str, returncode: int) -> None:
@@ -804,10 +806,10 @@ class Testbed(LocalCluster):
         self._stopping.discard(name)
         self._gone_ns.setdefault(name, time.monotonic_ns())
         expected = returncode == AS_ASKED or returncode in self._excused[name]
-        words = tuple(self._words[name])[-12:]
+        output = tuple(self._output[name])[-12:]
         why = f"it did not stop within {STOP_S:g} s after SIGTERM" if name in self._aborted else ""
         self._aborted.discard(name)
-        self.ends.append(End(name, time.monotonic_ns(), returncode, expected, words, why))
+        self.ends.append(End(name, time.monotonic_ns(), returncode, expected, output, why))
         if self.faketime is not None:
             clear_after(self.pid_of(name))
         self._logs[name].write(f"--- {name} {processes.ending_of(returncode)}\n")

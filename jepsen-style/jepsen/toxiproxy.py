@@ -197,7 +197,7 @@ def _spoken_to(port: int) -> Iterator[None]:
 def _start(program: Path) -> tuple[subprocess.Popen[str], int]:
     # The server cannot select a free port itself. Another process may take the port in the
     # meantime, so try again.
-    last_words = ""
+    output = ""
     for _ in range(START_TRIES):
         port = _free_port()
         process = subprocess.Popen(
@@ -216,8 +216,8 @@ def _start(program: Path) -> tuple[subprocess.Popen[str], int]:
         if _answers(process, port):
             return process, port
         process.kill()
-        last_words = process.communicate()[1]
-    raise CannotStartError(f"{program} did not start in {START_TRIES} attempts: {last_words}")
+        output = process.communicate()[1]
+    raise CannotStartError(f"{program} did not start in {START_TRIES} attempts: {output}")
 
 
 def _answers(process: subprocess.Popen[str], port: int) -> bool:

@@ -39,7 +39,7 @@ from tests.integration.toxiproxy import Link, Server
 # Timeout of a request. Much longer than under load, so that only hanging requests fail.
 CALL_S = 300.0
 # Timeout of a single status request. A node that refuses connections is not running.
-LOOK = Policy(attempt_ms=60_000, connect_ms=60_000, attempts_max=1)
+STATUS_POLICY = Policy(attempt_ms=60_000, connect_ms=60_000, attempts_max=1)
 # Time for a node to stop.
 ENDED_S = 120.0
 NAMES = ("n1", "n2", "n3")
@@ -57,8 +57,8 @@ class Reply:
     """An HTTP response.
 
     Attributes:
-        asked_s: when the request was sent, by `time.monotonic`.
-        told_s: when the response arrived.
+        sent_s: when the request was sent, by `time.monotonic`.
+        responded_s: when the response arrived.
         index: log position of the response.
     """
 
@@ -66,8 +66,8 @@ class Reply:
     status: int
     body: dict[str, Any]
     headers: Mapping[str, str]
-    asked_s: float
-    told_s: float
+    sent_s: float
+    responded_s: float
 
     @property
     def code(self) -> str | None:
@@ -90,11 +90,11 @@ class Line:
         self._node = node
         self._reader = reader
         self._writer = writer
-        self._asked_s = 0.0
+        self._sent_s = 0.0
 
     async def ask(self, method: str, path: str, body: object = None) -> None:
         """Send the request."""
-        self._asked_s = time.monotonic()
+        self._sent_s = time.monotonic()
         data = b"" if body is None else json.dumps(body).encode()
         head = (
             f"{method} {path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Type: application/json\r\n"
@@ -103,7 +103,7 @@ class Line:
         self._writer.write(head.encode() + data)
         await self._writer.drain()
 
-    def hang_up(self) -> None:
+    def abort(self) -> None:
         """Abort the connection."""
         self._writer.transport.abort()
 
@@ -117,8 +117,8 @@ class Line:
             await self._writer.wait_closed()
         first, *lines = head.decode().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines)
-        status, told_s = int(first.split()[1]), time.monotonic()
-        return Reply(self._node, status, json.loads(data), headers, self._asked_s, told_s)
+        status, responded_s = int(first.split()[1]), time.monotonic()
+        return Reply(self._node, status, json.loads(data), headers, self._sent_s, responded_s)
 
 
 class Cluster(LocalCluster):
@@ -146,7 +146,7 @@ class Cluster(LocalCluster):
             for name in NAMES
         ]
         access = bool(settings.get("access"))
-        super().__init__(folder, members, on_line=self._heard, on_end=self._ended, access=access)
+        super().__init__(folder, members, on_line=self._on_line, on_end=self._ended, access=access)
         self.lines: dict[str, list[str]] = {name: [] for name in NAMES}
         self.links: dict[tuple[str, str], Link] = {}
         self.crashed: list[str] = []
@@ -335,10 +335,10 @@ class Cluster(LocalCluster):
 
     async def state(self, name: str) -> ClusterState | None:
         """Return the cluster as seen by a node; None if the node is not running."""
-        url, most_ms = self.members[name].url, LOOK.attempt_ms
+        url, most_ms = self.members[name].url, STATUS_POLICY.attempt_ms
         try:
             async with Client(
-                url, policy=LOOK, timeout_ms=most_ms, token=self.root_token
+                url, policy=STATUS_POLICY, timeout_ms=most_ms, token=self.root_token
             ) as client:
                 state = await client.cluster()
         except CoterieError:
@@ -411,7 +411,7 @@ class Cluster(LocalCluster):
 
         return await until(level, "all nodes at one position")
 
-    async def until_reported(self, name: str, words: str) -> None:
+    async def until_reported(self, name: str, text: str) -> None:
         """Wait until `/readyz` of a node explains its state with these words."""
 
         async def is_reported() -> bool:
@@ -419,9 +419,9 @@ class Cluster(LocalCluster):
                 reply = await self.get(name, "/readyz")
             except aiohttp.ClientError:
                 return False  # It is starting.
-            return reply.status == 503 and words in reply.body["detail"]
+            return reply.status == 503 and text in reply.body["detail"]
 
-        await until(is_reported, f"{words} at {name}")
+        await until(is_reported, f"{text} at {name}")
 
     async def run(self, *arguments: str, at: Iterable[str] = ()) -> tuple[int, str, str]:
         """Run `coterie` with these nodes as endpoints, by default the running ones; see `finish`."""
@@ -478,7 +478,7 @@ class Cluster(LocalCluster):
             TimeoutError: no response in time.
         """
         assert self._http is not None
-        asked_s = time.monotonic()
+        sent_s = time.monotonic()
         async with self._http.request(
             method,
             (url or self.members[node].url) + path,
@@ -491,7 +491,7 @@ class Cluster(LocalCluster):
                 response.status,
                 json.loads(data) if data else {},
                 response.headers,
-                asked_s,
+                sent_s,
                 time.monotonic(),
             )
 
@@ -556,7 +556,7 @@ class Cluster(LocalCluster):
         if returncode not in EXPECTED_ENDS:
             self.crashed.append(f"{name} {processes.ending_of(returncode)}")
 
-    def _heard(self, name: str, line: str) -> None:
+    def _on_line(self, name: str, line: str) -> None:
         """Write the logs of the nodes, which pytest shows if the test fails."""
         self.lines[name].append(line)
         if '"event":"serving"' in line:

@@ -86,7 +86,7 @@ class Watcher:
     """A stream of events, which is read in the background during the block.
 
     Attributes:
-        heard: data of all events in order, including "resync".
+        received: data of all events in order, including "resync".
         last_id: position for a reconnect.
     """
 
@@ -97,7 +97,7 @@ class Watcher:
         self._url = f"{url}/v1/watch?prefix={prefix}"
         self._headers = {} if after is None else {"Last-Event-ID": str(after)}
         self._task: asyncio.Task[None] | None = None
-        self.heard: list[dict[str, Any]] = []
+        self.received: list[dict[str, Any]] = []
         self.last_id = after or 0
 
     async def __aenter__(self) -> Watcher:
@@ -120,19 +120,19 @@ class Watcher:
         assert self._task is not None
         assert not self._task.done(), self._task
 
-    async def until_told(self, token: int) -> None:
+    async def until_received(self, token: int) -> None:
         """Wait for the events of a grant and of its end."""
 
-        async def is_told() -> bool:
+        async def is_received() -> bool:
             self.check()
-            return [event.get("token") for event in self.heard].count(token) >= 2
+            return [event.get("token") for event in self.received].count(token) >= 2
 
-        await until(is_told, f"the events of token {token}")
+        await until(is_received, f"the events of token {token}")
 
     @property
     def granted(self) -> list[int]:
         """Return the tokens of all grants in the events."""
-        return [event["token"] for event in self.heard if event["event"] == "granted"]
+        return [event["token"] for event in self.received if event["event"] == "granted"]
 
     async def _read(self, is_open: asyncio.Event) -> None:
         while not is_open.is_set():
@@ -156,7 +156,7 @@ class Watcher:
         if "id" in fields:
             self.last_id = int(fields["id"])
         if "data" in fields and fields["event"] != "open":
-            self.heard.append({**json.loads(fields["data"]), "event": fields["event"]})
+            self.received.append({**json.loads(fields["data"]), "event": fields["event"]})
             progress.mark()
 
 

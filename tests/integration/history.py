@@ -21,7 +21,7 @@ from jepsen.progress import progress, until
 from tests.integration.cluster import CALL_S, NAMES, Cluster, Reply
 
 # Time after which a client uses another node.
-PATIENCE = Policy(attempt_ms=3_000, connect_ms=1_000)
+LOAD_POLICY = Policy(attempt_ms=3_000, connect_ms=1_000)
 WAIT_MS = 2_000
 CALL_MS = int(CALL_S * 1_000)
 # How long clients hold a lock. Without this, they would use all processors, and delay elections and restarts.
@@ -99,7 +99,7 @@ def check_reads(replies: list[Reply], holds: list[Hold]) -> None:
         if reply.status != 200:
             assert reply.status in {503, 504} and reply.body["definite"], reply
             continue
-        known = [hold for hold in holds if hold.granted_s < reply.asked_s]
+        known = [hold for hold in holds if hold.granted_s < reply.sent_s]
         newest = max(known, key=lambda hold: hold.token, default=None)
         if newest is None:
             continue
@@ -108,7 +108,7 @@ def check_reads(replies: list[Reply], holds: list[Hold]) -> None:
             assert shown[0] >= newest.token, f"{reply} after {newest}"
         else:
             left_s = newest.left_s
-            assert left_s is not None and left_s < reply.told_s, f"{reply} after {newest}"
+            assert left_s is not None and left_s < reply.responded_s, f"{reply} after {newest}"
 
 
 class Reads:
@@ -229,7 +229,7 @@ class Load:
         # Each client starts with another node.
         at = number % len(self._asked)
         urls = [self._cluster.members[name].url for name in self._asked[at:] + self._asked[:at]]
-        async with Client(urls, policy=PATIENCE, timeout_ms=CALL_MS) as client:
+        async with Client(urls, policy=LOAD_POLICY, timeout_ms=CALL_MS) as client:
             session = (await client.open_session(ttl_ms=3_600_000)).session
             own = f"{self.name}/own/{number}"
             grant = await client.acquire(session, own, wait_ms=WAIT_MS)

@@ -48,7 +48,7 @@ class Witnessed(msgspec.Struct, frozen=True):
     stepped_ms: int
     ended_ms: int
     ended: str
-    said: str
+    output: str
     calls: list[tuple[int, int, str, str]]
 
 
@@ -181,11 +181,11 @@ class Witness:
         async with asyncio.timeout(WITNESS_S):
             while len(self._seen) < self._locks:
                 await self._line()
-            self.tell_to_end()
+            self.request_stop()
             await self.process.wait()
         return sorted(self._seen, key=lambda each: each.at)
 
-    def tell_to_end(self) -> None:
+    def request_stop(self) -> None:
         """Tell the program to release its locks."""
         assert self.process.stdin is not None
         self.process.stdin.close()
@@ -290,7 +290,7 @@ async def margins(
         try:
             await fault(cluster, proxies, held, ttl_ms)
             granted = await asyncio.gather(*waiting)
-            held.tell_to_end()
+            held.request_stop()
         finally:
             for task in waiting:
                 task.cancel()
@@ -351,7 +351,7 @@ class Observations(msgspec.Struct, frozen=True):
 async def _calls_go_on(held: Witness, pause_s: float = 1.0) -> None:
     """Let the program work for a while after the fault, and stop it."""
     await asyncio.sleep(pause_s)
-    held.tell_to_end()
+    held.request_stop()
 
 
 async def leader_killed(cluster: Cluster, shell: str) -> Observations:
@@ -474,12 +474,16 @@ FAULTS: dict[str, Callable[[Cluster, str], Awaitable[Observations]]] = {
 # Command line.
 
 
-def _row(name: str, shell: str, sight: Observations) -> str:
-    errors = ", ".join(f"{times} × {error}" for error, times in sight.errors().items()) or "none"
-    states = ", ".join(f"{state} at {at} ms" for state, at in sight.states()) or "held throughout"
-    fault = "" if sight.whole_ms is None else f"{sight.whole_ms - sight.fault_ms} ms"
-    longest = sight.longest_ms()
-    return f"| {name} | {shell} | {fault} | {states} | {sight.ended()} | {errors} | {longest} ms |"
+def _row(name: str, shell: str, observed: Observations) -> str:
+    errors = ", ".join(f"{times} × {error}" for error, times in observed.errors().items()) or "none"
+    states = (
+        ", ".join(f"{state} at {at} ms" for state, at in observed.states()) or "held throughout"
+    )
+    fault = "" if observed.whole_ms is None else f"{observed.whole_ms - observed.fault_ms} ms"
+    longest = observed.longest_ms()
+    return (
+        f"| {name} | {shell} | {fault} | {states} | {observed.ended()} | {errors} | {longest} ms |"
+    )
 
 
 def _margin_row(name: str, shell: str, what: str, found: list[int]) -> str:

@@ -43,17 +43,17 @@ class Seen:
         self.used_ms = self.given_ms = self.stepped_ms = 0
         self.ended_ms = 0
         self.ended = ""
-        self.said = ""
+        self.output = ""
         self.calls: list[tuple[int, int, str, str]] = []
 
-    def told(self, standing: str) -> None:
+    def on_state(self, standing: str) -> None:
         """Record a change of state; a callback of the session."""
         self.states.append((standing, now_ms()))
 
     def held(self, token: int) -> None:
         """Record the grant."""
         self.token = token
-        say({"held": self.at, "token": token})
+        send({"held": self.at, "token": token})
 
     def use(self, lock: Any) -> None:
         """Use the token, and record the time."""
@@ -68,8 +68,8 @@ class Seen:
     def end(self, error: BaseException | None) -> None:
         """Print the observations."""
         self.ended = "given back" if error is None else type(error).__name__
-        self.said = "" if error is None else str(error)
-        say(vars(self) | {"seen": self.at})
+        self.output = "" if error is None else str(error)
+        send(vars(self) | {"seen": self.at})
 
     def called(self, began_ms: int, error: CoterieError | None) -> None:
         """Record a call of the work."""
@@ -80,12 +80,12 @@ class Seen:
         self.calls.append((began_ms, now_ms() - began_ms, family, name))
 
 
-_saying = threading.Lock()
+_print_lock = threading.Lock()
 
 
-def say(what: dict[str, Any]) -> None:
+def send(what: dict[str, Any]) -> None:
     """Print a line."""
-    with _saying:
+    with _print_lock:
         print(json.dumps(what), flush=True)
 
 
@@ -97,7 +97,7 @@ async def hold(seen: Seen, endpoints: str, ttl: str, stop: asyncio.Event, *, wor
     error: BaseException | None = None
     async with Client(endpoints, timeout_ms=TIMEOUT_MS) as client:
         working = asyncio.create_task(work(seen, client, stop)) if works else None
-        session = await client.session(ttl=ttl, on_state=seen.told).open()
+        session = await client.session(ttl=ttl, on_state=seen.on_state).open()
         try:
             async with session.lock(f"witness/{seen.at}") as lock:
                 seen.held(lock.token)
@@ -162,7 +162,7 @@ def hold_in_thread(
         working = threading.Thread(target=work_in_thread, args=(seen, client, stop))
         if works:
             working.start()
-        session = client.session(ttl=ttl, on_state=seen.told).open()
+        session = client.session(ttl=ttl, on_state=seen.on_state).open()
         try:
             with session.lock(f"witness/{seen.at}") as lock:
                 seen.held(lock.token)

@@ -46,8 +46,8 @@ async def test_restore_a_backup_that_was_made_under_load(cluster: Cluster, tmp_p
     file = tmp_path / "orders.backup"
     async with Load(cluster, clients=12, locks=3) as load:
         jobs = {f"job-{number}": await put(cluster, f"job-{number}") for number in range(20)}
-        said = await back_up(cluster, str(file), nodes=("n3", "n1"))
-        assert f"saved {file}" in said
+        output = await back_up(cluster, str(file), nodes=("n3", "n1"))
+        assert f"saved {file}" in output
         later = [await put(cluster, f"later-{number}") for number in range(5)]
         await load.grow(40)
     code, out, err = await finish("backup", "verify", str(file), "-o", "json")
@@ -133,10 +133,10 @@ async def test_a_killed_node_and_a_damaged_file(cluster: Cluster, tmp_path: Path
         for content in (data[:-1], data[: len(data) // 2], bytes(flipped), b"", b"hello"):
             damaged.write_bytes(content)
             for command in (("backup", "verify"), ("init", "--from-backup")):
-                code, out_text, said = await new.run(*command, str(damaged))
+                code, out_text, output = await new.run(*command, str(damaged))
                 assert (code, out_text) == (1, "")
-                assert "use another backup" in said
-                assert "Traceback" not in said
+                assert "use another backup" in output
+                assert "Traceback" not in output
         await new.succeeds("init", "--from-backup", str(file))
 
 
@@ -166,9 +166,9 @@ async def test_a_full_disk_and_no_node(cluster: Cluster, tmp_path: Path) -> None
     assert "nothing was saved" in err
     with Path("/dev/full").open("wb") as full:
         async with coterie("backup", "-", "--endpoints", url, stdout=full) as process:
-            _, said = await process.communicate()
+            _, output = await process.communicate()
             assert process.returncode == 1
-            assert b"no space left on device; nothing was saved" in said
+            assert b"no space left on device; nothing was saved" in output
     unused = ("--endpoints", "127.0.0.1:9", "--timeout", "10ms")
     code, out, err = await finish("backup", str(tmp_path / "x"), *unused)
     assert (code, out) == (4, "")

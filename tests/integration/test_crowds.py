@@ -42,8 +42,8 @@ TOGETHER = 900
 # A low limit, so that a test can send ten times as many requests.
 REQUESTS_MAX = 64
 
-DOOMED = scaled(5_000)
-DOOMED_TTL_S = 5.0
+EXPIRING = scaled(5_000)
+EXPIRING_TTL_S = 5.0
 SURVIVORS_TTL_S = 10.0
 RENEWED_AT_A_TIME = 2_000
 
@@ -69,16 +69,20 @@ async def test_many_watchers(
     url, before = cluster.members[node].url, {node: descriptors(cluster, node)}
     quiet = [f"house-quiet-{number:04}" for number in range(QUIET)]
     names = [*quiet, *(f"house-loud-{number:04}" for number in range(LOUD))]
-    async with streams() as http, contextlib.AsyncExitStack() as house, Traffic(cluster) as traffic:
+    async with (
+        streams() as http,
+        contextlib.AsyncExitStack() as resources,
+        Traffic(cluster) as traffic,
+    ):
         for _ in range(DEAD):
-            await _deaf(cluster, node, prefix, house)
+            await _open_unread_stream(cluster, node, prefix, resources)
         everything = [Watcher(http, url, prefix) for _ in range(LOUD)]
         one_lock = [Watcher(http, url, f"/locks/{name}") for name in quiet]
         few = asyncio.Semaphore(ASKED_AT_A_TIME)
 
         async def enters(watcher: Watcher) -> None:
             async with few:
-                await house.enter_async_context(watcher)
+                await resources.enter_async_context(watcher)
 
         await asyncio.gather(*map(enters, (*everything, *one_lock)))
         await _until_figure(cluster, node, "coterie_http_watchers", WATCHERS)
@@ -98,22 +102,22 @@ async def test_many_watchers(
             ]
             await _batch(cluster, other, calls)
             await settled(cluster, other, "DELETE", path_of("sessions", session))
-        told = await _events(cluster, node, prefix)
-        assert len(told) == 2 * len(names)
+        response = await _events(cluster, node, prefix)
+        assert len(response) == 2 * len(names)
 
-        async def are_told() -> bool:
+        async def are_received() -> bool:
             for watcher in (*everything, *one_lock):
                 watcher.check()
-            return all(len(watcher.heard) >= len(told) for watcher in everything) and all(
-                len(watcher.heard) >= 2 for watcher in one_lock
+            return all(len(watcher.received) >= len(response) for watcher in everything) and all(
+                len(watcher.received) >= 2 for watcher in one_lock
             )
 
-        await until(are_told, f"{len(told)} events at {WATCHERS - DEAD} streams")
+        await until(are_received, f"{len(response)} events at {WATCHERS - DEAD} streams")
         for watcher in everything:
-            assert places(watcher.heard) == places(told)
+            assert places(watcher.received) == places(response)
         for name, watcher in zip(quiet, one_lock, strict=True):
-            own = [event for event in told if event["path"] == f"/locks/{name}"]
-            assert places(watcher.heard) == places(own)
+            own = [event for event in response if event["path"] == f"/locks/{name}"]
+            assert places(watcher.received) == places(own)
         await traffic.grow(6)
     await _until_figure(cluster, node, "coterie_http_watchers", 0)
     await until_freed(cluster, before)
@@ -193,16 +197,16 @@ async def _end_at_once(cluster: Cluster, lock: str) -> bool:
         for number, session in enumerate(survivors):
             group.create_task(agent.keep(NAMES[number % 3], session, is_over))
         renewing = group.create_task(agent.renew())
-        while len(agent.sessions) < DOOMED:
-            opens = [{"call": "POST /v1/sessions", "ttl": f"{DOOMED_TTL_S:g}s"}] * 1_000
+        while len(agent.sessions) < EXPIRING:
+            opens = [{"call": "POST /v1/sessions", "ttl": f"{EXPIRING_TTL_S:g}s"}] * 1_000
             answers = await _batch(cluster, NAMES[len(agent.sessions) // 1_000 % 3], opens)
             agent.sessions += [answer["session"] for answer in answers]
-        doomed = agent.sessions[: len(survivors) + 1]
+        expiring = agent.sessions[: len(survivors) + 1]
         held = await settled(
-            cluster, "n1", "POST", path_of("locks", lock, "acquire"), {"session": doomed[0]}
+            cluster, "n1", "POST", path_of("locks", lock, "acquire"), {"session": expiring[0]}
         )
         lines = []
-        for number, pair in enumerate(zip(doomed[1:], survivors, strict=True)):
+        for number, pair in enumerate(zip(expiring[1:], survivors, strict=True)):
             for session in pair:
                 line = await cluster.line(NAMES[number % 3])
                 wanted = {"session": session, "wait": "10m"}
@@ -228,10 +232,10 @@ async def _end_at_once(cluster: Cluster, lock: str) -> bool:
     alive = set(survivors)
     assert [reply.body["session"] for reply in granted] == [one for one in queue if one in alive]
     assert granted[0].body["token"] > held.body["token"]
-    assert granted[0].told_s - agent.renewed_s >= DOOMED_TTL_S
+    assert granted[0].responded_s - agent.renewed_s >= EXPIRING_TTL_S
     assert {reply.code for reply in replies if reply.status != 200} == {"session_expired"}
     for name in NAMES:
-        for session in (agent.sessions[0], agent.sessions[DOOMED // 2], agent.sessions[-1]):
+        for session in (agent.sessions[0], agent.sessions[EXPIRING // 2], agent.sessions[-1]):
             reply = await settled(cluster, name, "GET", path_of("sessions", session))
             assert reply.code in {"session_expired", "session_not_found"}, reply
     read = await settled(cluster, "n3", "GET", path_of("locks", lock))
@@ -274,21 +278,21 @@ class Agent:
                 self.lost += reply.body.get("expired", [])
                 progress.mark()
             if replies and replies[0].status == 200:
-                self.renewed_s = replies[0].asked_s
+                self.renewed_s = replies[0].sent_s
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(DOOMED_TTL_S / 10):
+                async with asyncio.timeout(EXPIRING_TTL_S / 10):
                     await self.is_over.wait()
 
     async def keep(self, node: str, session: str, is_over: asyncio.Event) -> None:
         """Renew a session repeatedly. It must not expire unless this process is too slow."""
-        path, asked_s = path_of("sessions", session, "keepalive"), time.monotonic()
+        path, sent_s = path_of("sessions", session, "keepalive"), time.monotonic()
         while not is_over.is_set():
             reply = await self._cluster.ask(node, "POST", path)
-            if reply.asked_s - asked_s > SURVIVORS_TTL_S / 2:
+            if reply.sent_s - sent_s > SURVIVORS_TTL_S / 2:
                 # This process was too slow. Another attempt may succeed.
                 self.lost.append(session)
             assert reply.status == 200 or reply.body["retryable"] is True or self.lost, reply
-            asked_s = reply.asked_s
+            sent_s = reply.sent_s
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5):
                     await is_over.wait()
@@ -320,7 +324,9 @@ async def _batch(cluster: Cluster, node: str, calls: list[dict[str, Any]]) -> li
     return [answer["body"] for answer in answers]
 
 
-async def _deaf(cluster: Cluster, node: str, prefix: str, stack: contextlib.AsyncExitStack) -> None:
+async def _open_unread_stream(
+    cluster: Cluster, node: str, prefix: str, stack: contextlib.AsyncExitStack
+) -> None:
     """Open a stream, and read only its first message."""
     loop, head = asyncio.get_running_loop(), f"GET /v1/watch?prefix={prefix} HTTP/1.1\r\nHost: x"
     while True:

@@ -143,12 +143,12 @@ class TestDev:
                 leader = (await client.cluster()).leader
                 victim = children_of(process.pid)[int(str(leader)[1:]) - 1]
                 os.kill(victim, signal.SIGKILL)
-                told = (await lines_until(process, "was killed by SIGKILL"))[-1]
+                result = (await lines_until(process, "was killed by SIGKILL"))[-1]
                 await lines_until(process, "new leader: ")
                 session = await client.open_session(ttl_ms=60_000)
 
                 found = re.fullmatch(
-                    rf"{leader} was .*; to restart it, run: .* -m coterie (.*)", told
+                    rf"{leader} was .*; to restart it, run: .* -m coterie (.*)", result
                 )
                 assert found is not None
                 async with coterie(*shlex.split(found[1])):
@@ -196,8 +196,8 @@ async def test_demo() -> None:
     """All steps succeed, without output on standard error."""
     code, out, err = await finish("demo", "--pace", "0")
     assert (code, err) == (0, "")
-    for words in ("leader: ", "kill -9", "still session", "no longer valid", "coterie dev"):
-        assert words in out
+    for text in ("leader: ", "kill -9", "still session", "no longer valid", "coterie dev"):
+        assert text in out
 
 
 async def test_status(cluster: LocalCluster) -> None:
@@ -211,12 +211,12 @@ async def test_status(cluster: LocalCluster) -> None:
     await cluster.ended(leader)
     await cluster.until_ready(within_s=READY_WITHIN_S)
     code, out, _ = await finish(*given)
-    told = json.loads(out)
-    assert (code, told["health"]) == (1, "degraded")
-    assert told["leader"] != leader
+    result = json.loads(out)
+    assert (code, result["health"]) == (1, "degraded")
+    assert result["leader"] != leader
 
-    cluster.signal(told["leader"], signal.SIGKILL)
-    await cluster.ended(told["leader"])
+    cluster.signal(result["leader"], signal.SIGKILL)
+    await cluster.ended(result["leader"])
 
     async def is_unavailable() -> bool:
         code, out, _ = await finish(*given)
@@ -287,9 +287,9 @@ async def test_lock_ends_its_command_before_the_ttl(
         assert process.stderr is not None
         assert await process.stdout.readline() == b"ready\n"
         await cluster.kill()
-        told = (await process.stderr.read()).decode()
+        result = (await process.stderr.read()).decode()
         assert await process.wait() == 76
-    assert told.index("sent SIGTERM to sh") < told.index("sent SIGKILL to sh")
+    assert result.index("sent SIGTERM to sh") < result.index("sent SIGKILL to sh")
 
 
 def test_commands_run_the_tested_package() -> None:

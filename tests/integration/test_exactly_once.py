@@ -18,7 +18,7 @@ SNAPSHOT_ENTRIES = 40
 SETTINGS = {"snapshot_entries": SNAPSHOT_ENTRIES}
 
 
-class Story:
+class Scenario:
     """Requests with keys and their first responses: open, acquire, release, and a refusal."""
 
     def __init__(self, cluster: Cluster, name: str):
@@ -92,7 +92,7 @@ async def test_repeats_after_the_leader_was_killed(
 ) -> None:
     """And again after another node was killed."""
     leader, (asked, other) = await cluster.roles()
-    by_leader, by_follower = Story(cluster, "by-leader"), Story(cluster, "by-follower")
+    by_leader, by_follower = Scenario(cluster, "by-leader"), Scenario(cluster, "by-follower")
     await by_leader.begin(leader)
     await by_follower.begin(asked)
     await cluster.kill9(leader)
@@ -111,28 +111,28 @@ async def test_repeats_after_all_nodes_were_killed(
     cluster: Cluster,
 ) -> None:
     """The responses are part of snapshots."""
-    story = Story(cluster, "from-snapshots")
-    await story.begin("n1")
+    scenario = Scenario(cluster, "from-snapshots")
+    await scenario.begin("n1")
     await fill(cluster, "n2")
     await cluster.kill9(*NAMES)
     await cluster.start()
     await cluster.until_ready()
     for node in NAMES:
-        await story.again(node)
-    await story.other_bodies("n3")
+        await scenario.again(node)
+    await scenario.other_bodies("n3")
 
 
 async def test_repeats_at_a_node_that_loaded_a_snapshot(cluster: Cluster) -> None:
     """It was down when the requests were executed."""
     _, (away, other) = await cluster.roles()
     await cluster.kill9(away)
-    story = Story(cluster, "away")
-    await story.begin(other)
+    scenario = Scenario(cluster, "away")
+    await scenario.begin(other)
     await fill(cluster, other)
     await cluster.start(away)
     await cluster.until_ready()
-    await story.again(away)
-    await story.other_bodies(away)
+    await scenario.again(away)
+    await scenario.other_bodies(away)
     await cluster.agree()
 
 

@@ -62,8 +62,8 @@ async def test_sigterm_of_the_leader(cluster: Cluster) -> None:
             await load.grow(9)
             cluster.signal(leader, signal.SIGTERM)
             assert await cluster.ended(leader) == 0
-            words = "\n".join(cluster.lines[leader][-3:])
-            assert '"stopped"' in words
+            text = "\n".join(cluster.lines[leader][-3:])
+            assert '"stopped"' in text
             await load.grow(18)
             await cluster.start(leader)
             await cluster.until_ready(leader)

@@ -15,10 +15,10 @@ def held(token: int, granted_s: float, left_s: float | None) -> Hold:
     return Hold("lock", f"session-{token}", token, granted_s, left_s)
 
 
-def shown(token: int | None, asked_s: float, told_s: float) -> Reply:
+def shown(token: int | None, sent_s: float, responded_s: float) -> Reply:
     """Return a response that shows the lock as held with this token, or free."""
     holders = [] if token is None else [{"session": f"session-{token}", "token": token}]
-    return Reply("n1", 200, {"holders": holders}, {}, asked_s, told_s)
+    return Reply("n1", 200, {"holders": holders}, {}, sent_s, responded_s)
 
 
 def refused(status: int, *, definite: bool) -> Reply:

@@ -138,7 +138,7 @@ async def test_a_session_expires_after_its_leader_was_killed(cluster: Cluster) -
     granted = await wait
     assert (granted.status, granted.body["session"]) == (200, waiter), granted
     assert granted.body["token"] > token
-    assert granted.told_s - renewed.asked_s >= ttl_s
+    assert granted.responded_s - renewed.sent_s >= ttl_s
     late = await cluster.ask(near, "POST", path_of("sessions", gone, "keepalive"))
     assert (late.status, late.code) == (410, "session_expired"), late
 
@@ -161,7 +161,7 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
     url = cluster.members[restarts].url
     async with streams() as http, Watcher(http, url, prefix) as watcher:
         first = await cycles(3)
-        await watcher.until_told(first[-1])
+        await watcher.until_received(first[-1])
         left_at = watcher.last_id
     missed = await cycles(SNAPSHOT_ENTRIES)
     await cluster.agree()
@@ -183,15 +183,15 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
     ):
         last = await cycles(2)
         for watcher in (whole, torn, late):
-            await watcher.until_told(last[-1])
-    lost, *rest = torn.heard
+            await watcher.until_received(last[-1])
+    lost, *rest = torn.received
     assert (lost["event"], lost["lost_after"]) == ("resync", left_at)
     assert lost["from"] >= newest
     assert all(event["index"] > lost["from"] for event in rest)
     assert torn.granted == last
     assert whole.granted == [*missed, *last]
-    assert "resync" not in {event["event"] for event in (*whole.heard, *late.heard)}
-    assert places(late.heard) == [place for place in places(whole.heard) if place[0] > newest]
+    assert "resync" not in {event["event"] for event in (*whole.received, *late.received)}
+    assert places(late.received) == [place for place in places(whole.received) if place[0] > newest]
     # The SDK tries the other node before it reports a loss.
     granted = []
     async with (
@@ -218,13 +218,13 @@ async def test_a_flipped_bit_in_a_journal_is_detected(
     await cluster.kill9(victim)
     segment = max((cluster.folder / victim).glob("journal-*.seg"))
     place = _flip(segment)
-    said = len(cluster.lines[victim])
+    lines_before = len(cluster.lines[victim])
     await cluster.start(victim)
     assert await cluster.ended(victim) == EXIT_DATA
-    words = "\n".join(cluster.lines[victim][said:])
-    assert "cannot start" in words
-    assert segment.name in words
-    assert "replace this node" in words
+    text = "\n".join(cluster.lines[victim][lines_before:])
+    assert "cannot start" in text
+    assert segment.name in text
+    assert "replace this node" in text
 
     await cluster.released(other, "flipped", session, token)
     again = await cluster.granted(other, "flipped", session)

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 WAITERS = scaled(500)
 ASKED_AT_A_TIME = 64
-STRANGERS = 80
+UNAUTHENTICATED = 80
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -45,14 +45,14 @@ async def test_invalid_requests(cluster: Cluster, rng: random.Random) -> None:
     async with Traffic(cluster) as traffic:
         for _ in range(3):
             await traffic.grow(6)
-            told = await asyncio.gather(
+            response = await asyncio.gather(
                 *(
-                    tell(cluster.members[name].http, words)
+                    exchange(cluster.members[name].http, data)
                     for name in NAMES
-                    for words in http_garbage(rng)
+                    for data in http_garbage(rng)
                 )
             )
-            for answer in told:
+            for answer in response:
                 assert not answer or re.match(rb"HTTP/1.[01] 4", answer), answer
                 assert not answer or b"application/problem+json" in answer, answer
         await traffic.grow(6)
@@ -63,10 +63,12 @@ async def test_slow_clients(cluster: Cluster) -> None:
     """Their connections stop in the middle of a head or body."""
     before = {name: descriptors(cluster, name) for name in NAMES}
     head = b"POST /v1/sessions HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
-    async with contextlib.AsyncExitStack() as crowd, Traffic(cluster) as traffic:
+    async with contextlib.AsyncExitStack() as connections, Traffic(cluster) as traffic:
         for name in NAMES:
-            for number in range(STRANGERS):
-                _, writer = await crowd.enter_async_context(opened(cluster.members[name].http))
+            for number in range(UNAUTHENTICATED):
+                _, writer = await connections.enter_async_context(
+                    opened(cluster.members[name].http)
+                )
                 writer.write([b"", b"G", head, head + b"Content-Length: 9\r\n\r\n{"][number % 4])
         await traffic.grow(60)
     await until_freed(cluster, before)
@@ -86,7 +88,7 @@ async def test_clients_that_disconnect_immediately(cluster: Cluster, rng: random
             await line.ask("POST", path, {"session": session, "wait": "5m"})
             for _ in range(turns):
                 await asyncio.sleep(0)
-            line.hang_up()
+            line.abort()
 
     async with Traffic(cluster) as traffic:
         await asyncio.gather(
@@ -110,16 +112,18 @@ async def test_other_connections_to_the_port_for_peers(
     """More than the limit, with and without data. None is accepted, and the peers stay connected."""
     before = {name: descriptors(cluster, name) for name in NAMES}
     connects = {name: count_of(cluster, name, "connected to peer") for name in NAMES}
-    async with contextlib.AsyncExitStack() as crowd, Traffic(cluster) as traffic:
-        for number in range(STRANGERS):
+    async with contextlib.AsyncExitStack() as connections, Traffic(cluster) as traffic:
+        for number in range(UNAUTHENTICATED):
             for name in NAMES:
-                _, writer = await crowd.enter_async_context(opened(cluster.members[name].listen))
+                _, writer = await connections.enter_async_context(
+                    opened(cluster.members[name].listen)
+                )
                 writer.write(peer_garbage(rng, number))
         await traffic.grow(60)
-        told = await asyncio.gather(
-            *(tell(cluster.members[name].listen, peer_garbage(rng, 1)) for name in NAMES)
+        response = await asyncio.gather(
+            *(exchange(cluster.members[name].listen, peer_garbage(rng, 1)) for name in NAMES)
         )
-        assert all(len(answer) < 4_096 for answer in told)
+        assert all(len(answer) < 4_096 for answer in response)
         await traffic.grow(6)
     for name in NAMES:
         assert count_of(cluster, name, "connected to peer") == connects[name], name
@@ -132,25 +136,25 @@ async def test_invalid_data_at_the_fronts(cluster: FrontCluster, rng: random.Ran
 
     Other clients are served, and the memory of the nodes does not grow.
     """
-    doors = [(name, front, cluster.at(name, front)) for name in NAMES for front in MODULES]
+    listeners = [(name, front, cluster.at(name, front)) for name in NAMES for front in MODULES]
     before = {name: descriptors(cluster, name) for name in NAMES}
     resident = {name: memory_mib(cluster, name) for name in NAMES}
-    said = {name: len(cluster.lines[name]) for name in NAMES}
-    async with contextlib.AsyncExitStack() as crowd, Traffic(cluster) as traffic:
+    lines_before = {name: len(cluster.lines[name]) for name in NAMES}
+    async with contextlib.AsyncExitStack() as connections, Traffic(cluster) as traffic:
         workers = [
-            await crowd.enter_async_context(opened(cluster.at(name, "beanstalkd")))
+            await connections.enter_async_context(opened(cluster.at(name, "beanstalkd")))
             for name in NAMES
         ]
-        for _, _, address in doors:
-            for words in front_garbage(rng)[:6]:
+        for _, _, address in listeners:
+            for data in front_garbage(rng)[:6]:
                 # These clients send nothing more, but stay connected.
-                _, writer = await crowd.enter_async_context(opened(address))
-                writer.write(words[: len(words) // 2])
+                _, writer = await connections.enter_async_context(opened(address))
+                writer.write(data[: len(data) // 2])
         for number in range(3):
-            asked = [(address, words) for _, _, address in doors for words in front_garbage(rng)]
-            told = await asyncio.gather(*(tell(*one) for one in asked))
-            for (address, words), answer in zip(asked, told, strict=True):
-                assert len(answer) < 4 * len(words) + 4_096, (address, words[:80], answer[:80])
+            asked = [(address, data) for _, _, address in listeners for data in front_garbage(rng)]
+            response = await asyncio.gather(*(exchange(*one) for one in asked))
+            for (address, data), answer in zip(asked, response, strict=True):
+                assert len(answer) < 4 * len(data) + 4_096, (address, data[:80], answer[:80])
             for reader, writer in workers:
                 body = b"%d" % number
                 writer.write(b"put 0 0 60 %d\r\n%s\r\nreserve\r\n" % (len(body), body))
@@ -163,7 +167,9 @@ async def test_invalid_data_at_the_fronts(cluster: FrontCluster, rng: random.Ran
     await until_freed(cluster, before)
     for name in NAMES:
         assert memory_mib(cluster, name) < resident[name] + 200
-        complaints = [line for line in cluster.lines[name][said[name] :] if '"exception"' in line]
+        complaints = [
+            line for line in cluster.lines[name][lines_before[name] :] if '"exception"' in line
+        ]
         assert not complaints, complaints[0][:2_000]
     await cluster.agree()
     cluster.check_none_crashed()
@@ -172,19 +178,19 @@ async def test_invalid_data_at_the_fronts(cluster: FrontCluster, rng: random.Ran
 async def test_a_large_body_is_refused(cluster: Cluster) -> None:
     """With and without Content-Length."""
     head = b"POST /v1/sessions HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n"
-    told = await tell(
+    response = await exchange(
         cluster.members["n1"].http,
         head + b"Content-Length: 99999999999\r\n\r\n" + b"x" * 100_000,
         is_all=False,
     )
-    assert told.startswith(b"HTTP/1.1 413 "), told
+    assert response.startswith(b"HTTP/1.1 413 "), response
     chunk = b"10000\r\n" + b" " * 0x10000 + b"\r\n"
-    told = await tell(
+    response = await exchange(
         cluster.members["n1"].http,
         head + b"Transfer-Encoding: chunked\r\n\r\n" + chunk * 40 + b"0\r\n\r\n",
         is_all=False,
     )
-    assert told.startswith(b"HTTP/1.1 413 "), told
+    assert response.startswith(b"HTTP/1.1 413 "), response
     await cluster.agree()
 
 
@@ -298,7 +304,7 @@ def front_garbage(rng: random.Random) -> list[bytes]:
     ]
 
 
-async def tell(address: Address, words: bytes, *, is_all: bool = True) -> bytes:
+async def exchange(address: Address, data: bytes, *, is_all: bool = True) -> bytes:
     """Send data, and return everything until the end.
 
     Args:
@@ -308,7 +314,7 @@ async def tell(address: Address, words: bytes, *, is_all: bool = True) -> bytes:
     async with opened(address) as (reader, writer):
         answer = b""
         with contextlib.suppress(ConnectionError):
-            writer.write(words)
+            writer.write(data)
             await writer.drain()
             if is_all:
                 writer.write_eof()
@@ -319,9 +325,9 @@ async def tell(address: Address, words: bytes, *, is_all: bool = True) -> bytes:
         return answer
 
 
-def count_of(cluster: Cluster, name: str, words: str) -> int:
+def count_of(cluster: Cluster, name: str, data: str) -> int:
     """Return the number of lines with this text in the log of a node."""
-    return sum(words in line for line in cluster.lines[name])
+    return sum(data in line for line in cluster.lines[name])
 
 
 def memory_mib(cluster: Cluster, name: str) -> int:

@@ -258,11 +258,11 @@ async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> N
     for source, target in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
         cluster.cut(source, target)
 
-    async def nobody() -> bool:
+    async def is_leaderless() -> bool:
         states = [await cluster.see(name) for name in NAMES]
         return all(state.leader != state.node for state in states)
 
-    await until(nobody, "no leader")
+    await until(is_leaderless, "no leader")
     asked = [cluster.acquire(name, f"{lock}/{name}", session, key=f"ring-{name}") for name in NAMES]
     reads = [cluster.get(name, path_of("locks", lock)) for name in NAMES]
     for reply in await asyncio.gather(*asked, *reads):

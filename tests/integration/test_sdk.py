@@ -66,13 +66,13 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
 
     A renewal times out, and waiting requests move to the next node.
     """
-    told: list[str] = []
+    response: list[str] = []
     async with (
         Proxies(cluster) as proxies,
         Client(endpoints(cluster), timeout_ms=120_000) as other,
         Client(list(proxies.endpoints.values()), timeout_ms=120_000) as client,
         other.session(ttl="30s") as holder,
-        client.session(ttl="30s", on_state=told.append) as session,
+        client.session(ttl="30s", on_state=response.append) as session,
     ):
         held = holder.lock("sdk/silent")
         await held.acquire()
@@ -83,7 +83,7 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
         # Much shorter than the wait of ten minutes.
         await asyncio.wait_for(waiting, 240)
         assert session.state == "held"
-    assert told == []
+    assert response == []
 
 
 async def _until_waiting(client: Client, name: str) -> None:
@@ -118,19 +118,19 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
     granted: list[int] = []
 
     async def watch(client: Client, begun: asyncio.Event) -> None:
-        async for happening in client.watch("/locks/sdk/watched"):
-            if isinstance(happening, Resync):
-                resyncs.append(happening)
+        async for change in client.watch("/locks/sdk/watched"):
+            if isinstance(change, Resync):
+                resyncs.append(change)
                 continue
-            if happening.what == "granted":
+            if change.what == "granted":
                 begun.set()
-            seen.append(happening)
+            seen.append(change)
 
     async def grant(session: Session) -> None:
         async with session.lock("sdk/watched", wait="2m") as lock:
             granted.append(lock.token)
 
-    async def is_told() -> bool:
+    async def is_received() -> bool:
         is_lost = any(resync.resumes_after >= granted[-1] for resync in resyncs)
         return is_lost or any(event.token == granted[-1] for event in seen)
 
@@ -154,14 +154,14 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
                 await cluster.kill9(leader)
             if at == 50:
                 await cluster.start(leader)
-        await until(is_told, "the last grant")
+        await until(is_received, "the last grant")
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
 
     places = [(event.index, event.seq) for event in seen]
     assert places == sorted(set(places))
-    told = [event.token or 0 for event in seen if event.what == "granted"]
-    assert told == sorted(set(told))
+    response = [event.token or 0 for event in seen if event.what == "granted"]
+    assert response == sorted(set(response))
     # The first grants were before the watch.
     expected = [token for token in granted if token >= granted[before - 1]]
     lost = [
@@ -169,5 +169,5 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
         for token in expected
         if any(resync.lost_after < token <= resync.resumes_after for resync in resyncs)
     ]
-    assert set(expected) - set(lost) <= set(told)
-    assert set(told) <= set(granted)
+    assert set(expected) - set(lost) <= set(response)
+    assert set(response) <= set(granted)

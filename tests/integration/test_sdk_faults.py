@@ -22,69 +22,69 @@ pytestmark = [
 LOCKS = scaled(4)
 
 
-def assert_kept(sight: Observations) -> None:
+def assert_kept(observed: Observations) -> None:
     """Check that no lock was lost, and that the work continued after the fault."""
-    assert sight.seen.ended == "given back", sight.seen.said
-    assert sight.whole_ms is not None
-    whole_ms = sight.whole_ms
-    assert [call for call in sight.seen.calls if call[0] >= whole_ms and call[2] == "ok"], (
-        sight.seen.calls[-5:]
+    assert observed.seen.ended == "given back", observed.seen.output
+    assert observed.whole_ms is not None
+    whole_ms = observed.whole_ms
+    assert [call for call in observed.seen.calls if call[0] >= whole_ms and call[2] == "ok"], (
+        observed.seen.calls[-5:]
     )
-    assert all(state in {"grace", "held"} for state, _ in sight.states())
+    assert all(state in {"grace", "held"} for state, _ in observed.states())
 
 
-def assert_lost(sight: Observations, *states: str) -> None:
+def assert_lost(observed: Observations, *states: str) -> None:
     """Check that the lock was lost with these changes of state, and that the scope raised `LockLost`."""
-    assert sight.seen.ended == "LockLost"
-    assert tuple(state for state, _ in sight.states())[-len(states) :] == states
-    lost_ms = sight.seen.states[-1][1]
-    assert sight.seen.used_ms <= lost_ms <= sight.seen.ended_ms
-    assert "is lost: " in sight.seen.said
+    assert observed.seen.ended == "LockLost"
+    assert tuple(state for state, _ in observed.states())[-len(states) :] == states
+    lost_ms = observed.seen.states[-1][1]
+    assert observed.seen.used_ms <= lost_ms <= observed.seen.ended_ms
+    assert "is lost: " in observed.seen.output
 
 
 async def test_a_killed_leader(cluster: Cluster, shell: str) -> None:
     """One call is slower, and none fails."""
-    sight = await sdk_faults.leader_killed(cluster, shell)
-    assert_kept(sight)
+    observed = await sdk_faults.leader_killed(cluster, shell)
+    assert_kept(observed)
 
 
 async def test_a_leadership_transfer(cluster: Cluster, shell: str) -> None:
     """No effect."""
-    sight = await sdk_faults.handed_over(cluster, shell)
-    assert_kept(sight)
+    observed = await sdk_faults.handed_over(cluster, shell)
+    assert_kept(observed)
 
 
 async def test_a_disconnected_client(cluster: Cluster, shell: str) -> None:
     """Grace, then the loss of the lock. Calls end at their deadlines, indefinite."""
-    sight = await sdk_faults.partitioned(cluster, shell)
-    assert_lost(sight, "grace", "lost")
-    assert set(sight.errors()) <= {"indefinite Timeout (timeout)"}
+    observed = await sdk_faults.partitioned(cluster, shell)
+    assert_lost(observed, "grace", "lost")
+    assert set(observed.errors()) <= {"indefinite Timeout (timeout)"}
 
 
 async def test_a_paused_client(cluster: Cluster, shell: str) -> None:
     """The loss is reported when the client is resumed, and the token is refused."""
-    sight = await sdk_faults.stopped(cluster, shell)
-    assert_lost(sight, "lost")
-    assert sight.whole_ms is not None
-    assert sight.seen.used_ms < sight.whole_ms
+    observed = await sdk_faults.stopped(cluster, shell)
+    assert_lost(observed, "lost")
+    assert observed.whole_ms is not None
+    assert observed.seen.used_ms < observed.whole_ms
 
 
 async def test_unreachable_endpoints(cluster: Cluster, shell: str) -> None:
     """The first call is slower. Then, the client uses a working node."""
-    sight = await sdk_faults.half_dead(cluster, shell)
-    assert_kept(sight)
+    observed = await sdk_faults.half_dead(cluster, shell)
+    assert_kept(observed)
 
 
 async def test_all_nodes_are_restarted(cluster: Cluster, shell: str) -> None:
     """Within the TTL, no lock is lost. Calls end at their deadlines."""
-    sight = await sdk_faults.all_gone_for_short(cluster, shell)
-    assert_kept(sight)
+    observed = await sdk_faults.all_gone_for_short(cluster, shell)
+    assert_kept(observed)
 
 
 async def test_all_nodes_are_down_for_longer_than_the_ttl(cluster: Cluster, shell: str) -> None:
     """The client does not know the cluster time, so it relies on its own clock."""
-    sight = await sdk_faults.all_gone_for_long(cluster, shell)
-    assert_lost(sight, "grace", "lost")
+    observed = await sdk_faults.all_gone_for_long(cluster, shell)
+    assert_lost(observed, "grace", "lost")
 
 
 @pytest.mark.parametrize("fault", MARGIN_FAULTS)

@@ -18,23 +18,23 @@ from tests.integration.toxiproxy import Address, NotAsAskedError, Server
 DEADLINE_S = 20.0
 
 
-Talk = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 @contextlib.asynccontextmanager
-async def listening(talk: Talk) -> AsyncIterator[Address]:
+async def listening(handler: Handler) -> AsyncIterator[Address]:
     """Run a server on a free port of the loopback interface."""
     tasks: set[asyncio.Task[None]] = set()
 
-    async def converse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def echo_lines(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
         tasks.add(task)
         with contextlib.suppress(ConnectionError):
-            await talk(reader, writer)
+            await handler(reader, writer)
         await close(writer)
 
-    server = await asyncio.start_server(converse, "127.0.0.1", 0)
+    server = await asyncio.start_server(echo_lines, "127.0.0.1", 0)
     try:
         yield server.sockets[0].getsockname()
     finally:
@@ -64,7 +64,7 @@ async def ends(reader: asyncio.StreamReader) -> bool:
         return True
 
 
-async def say(address: Address, line: bytes) -> bytes:
+async def send(address: Address, line: bytes) -> bytes:
     """Connect, send a line, and return the response."""
     reader, writer = await asyncio.open_connection(*address)
     try:
@@ -77,7 +77,7 @@ async def say(address: Address, line: bytes) -> bytes:
 async def test_block_and_heal_a_link(toxiproxy: Server) -> None:
     async with listening(echo) as upstream:
         link = toxiproxy.link("echo", upstream)
-        assert await say(link.address, b"one\n") == b"one\n"
+        assert await send(link.address, b"one\n") == b"one\n"
 
         reader, writer = await asyncio.open_connection(*link.address)
         writer.write(b"two\n")
@@ -87,11 +87,11 @@ async def test_block_and_heal_a_link(toxiproxy: Server) -> None:
         assert await ends(reader)
         await close(writer)
         with pytest.raises(ConnectionError):
-            await say(link.address, b"three\n")
+            await send(link.address, b"three\n")
 
         link.heal()
         assert not link.is_cut()
-        assert await say(link.address, b"four\n") == b"four\n"
+        assert await send(link.address, b"four\n") == b"four\n"
 
 
 async def test_toxics_are_listed_and_removed(toxiproxy: Server) -> None:
@@ -104,7 +104,7 @@ async def test_toxics_are_listed_and_removed(toxiproxy: Server) -> None:
             "timeout_upstream": {"timeout": 0},
         }
         link.remove(silenced)
-        assert await say(link.address, b"slow\n") == b"slow\n"
+        assert await send(link.address, b"slow\n") == b"slow\n"
         link.heal()
         assert link.toxics() == {}
 
@@ -112,13 +112,13 @@ async def test_toxics_are_listed_and_removed(toxiproxy: Server) -> None:
 async def test_one_direction_can_be_blocked(toxiproxy: Server) -> None:
     arrived = asyncio.Event()
 
-    async def hear(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def receive(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
         writer.write(b"heard\n")
         arrived.set()
         await reader.read()
 
-    async with listening(hear) as upstream:
+    async with listening(receive) as upstream:
         link = toxiproxy.link("one-way", upstream)
         link.silence("downstream")
         reader, writer = await asyncio.open_connection(*link.address)

@@ -50,7 +50,7 @@ async def _ends(
     opened = await _asked(
         cluster, near, path_of("sessions"), {"ttl": f"{ttl_ms}ms"}, f"{lock}-open"
     )
-    session, asked_s = opened.body["session"], opened.asked_s
+    session, sent_s = opened.body["session"], opened.sent_s
     path = path_of("locks", lock, "acquire")
     held = await _asked(cluster, near, path, {"session": session}, f"{lock}-hold")
     if held.status != 200:
@@ -60,10 +60,10 @@ async def _ends(
     for _ in range(renewals):
         renewed = await cluster.ask(near, "POST", path_of("sessions", session, "keepalive"))
         if renewed.status == 200:
-            asked_s = renewed.asked_s
+            sent_s = renewed.sent_s
     granted = await wait
     assert (granted.status, granted.body["session"]) == (200, waiter), granted
-    return ttl_ms, (granted.told_s - asked_s) * 1_000
+    return ttl_ms, (granted.responded_s - sent_s) * 1_000
 
 
 async def _asked(
@@ -73,6 +73,6 @@ async def _asked(
     first = None
     while True:
         reply = await cluster.ask(node, "POST", path, body, key=key)
-        first = first or reply.asked_s
+        first = first or reply.sent_s
         if reply.status < 500:
-            return replace(reply, asked_s=first)
+            return replace(reply, sent_s=first)

@@ -112,7 +112,7 @@ class Reference:
         for call in self._last():
             self._ask(*call, lost=0.0)
             self._drain()
-        self._told()
+        self._deliver()
         return self._lines
 
     # Time.
@@ -142,7 +142,7 @@ class Reference:
 
         def go_on() -> None:
             if self._now_ms < until_ms:
-                self._later(self._rng.expovariate(1 / 30), act)
+                self._later(self._rng.expovariate(1 / 30), apply)
 
         def learn(call: tuple[str, str, dict[str, Any]], answer: Answer | None) -> None:
             f, key, asked = call
@@ -152,41 +152,41 @@ class Reference:
                 # Without a known state, the client starts again with a new session.
                 known.update(session=None, held=[], jobs=[], tickets=[])
             elif not answer[0]:
-                told = answer[1]
+                responses = answer[1]
                 if f == "session.open":
-                    known["session"] = told["session"]
+                    known["session"] = responses["session"]
                 elif f in {"lock.acquire", "semaphore.acquire"}:
-                    known["held"].append((f.replace("acquire", "release"), key, told["token"]))
+                    known["held"].append((f.replace("acquire", "release"), key, responses["token"]))
                 elif f == "fifo.join":
-                    known["tickets"].append(told["ticket"])
+                    known["tickets"].append(responses["ticket"])
                 elif f == "job.reserve":
-                    known["jobs"].extend((job["job"], job["token"]) for job in told["jobs"])
+                    known["jobs"].extend((job["job"], job["token"]) for job in responses["jobs"])
                 elif f == "fifo.wait":
-                    known["held"].append(("fifo.done", key, (asked["ticket"], told["token"])))
+                    known["held"].append(("fifo.done", key, (asked["ticket"], responses["token"])))
             go_on()
 
-        def act() -> None:
+        def apply() -> None:
             call = self._choose(known)
             self._ask(*call, learn=lambda answer: learn(call, answer))
 
-        return act
+        return apply
 
     def _choose(self, known: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
         rng, session = self._rng, known["session"]
         if session is None:
             return "session.open", "", {"ttl_ms": TTL_MS}
         mine = {"session": session}
-        dice = rng.random()
-        if known["held"] and dice < 0.25:
+        draw = rng.random()
+        if known["held"] and draw < 0.25:
             f, key, token = known["held"].pop(rng.randrange(len(known["held"])))
             if f == "fifo.done":
                 return f, key, {"ticket": token[0], "token": token[1]}
             return f, key, {**mine, "token": token}
-        if known["jobs"] and dice < 0.33:
+        if known["jobs"] and draw < 0.33:
             job, token = known["jobs"].pop(0)
             verb = rng.choice(("delete", "delete", "release"))
             return f"job.{verb}", "t", {"job": job, "token": token}
-        if known["tickets"] and dice < 0.5:
+        if known["tickets"] and draw < 0.5:
             ticket = known["tickets"].pop(0)
             return "fifo.wait", "f", {"ticket": ticket, "wait_ms": 0}
         calls: tuple[tuple[str, str, dict[str, Any]], ...] = (
@@ -230,17 +230,17 @@ class Reference:
         self._note(Line(0, 0, process, Type.INVOKE, f, key, value))
         is_lost = rng.random() < lost
         is_never = is_lost and rng.random() < 0.4
-        told: list[Answer] = []
+        responses: list[Answer] = []
 
         def happen() -> None:
-            told.append(self._apply(f, key, value))
+            responses.append(self._apply(f, key, value))
 
-        def hear() -> None:
+        def receive() -> None:
             if is_lost:
                 self._note(Line(0, 0, process, Type.INFO, f, key, None, "", "late"))
                 learn(None)
                 return
-            code, body = told[0]
+            code, body = responses[0]
             kind = Type.FAIL if code else Type.OK
             shown = {"code": code, **body} if code else body
             self._note(Line(0, 0, process, kind, f, key, shown, "", code))
@@ -251,7 +251,7 @@ class Reference:
         took_ms = rng.expovariate(1 / 10)
         if not is_never:
             self._later(took_ms * (rng.uniform(1, 4) if is_lost else rng.random()), happen)
-        self._later(took_ms, hear)
+        self._later(took_ms, receive)
 
     def _repeat(self, f: str, key: str, value: dict[str, Any]) -> None:
         """Repeat a request, like a client that has not received the response."""
@@ -433,7 +433,7 @@ class Reference:
             found.token = 0
         return "", {"job": found.id}
 
-    def _told(self) -> None:
+    def _deliver(self) -> None:
         """Record the events of two watchers, and the status of two nodes."""
         for stream in ("w", "v"):
             for index, event in enumerate(self._state.events, 1):

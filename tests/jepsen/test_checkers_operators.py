@@ -7,7 +7,7 @@ import pytest
 from jepsen.checkers.operators import Elections, OneCluster
 from jepsen.history import Recorder, Type
 from jepsen.nemeses.base import FACTS, NEMESIS
-from tests.jepsen.story import Story
+from tests.jepsen.builder import HistoryBuilder
 
 
 @pytest.mark.parametrize(
@@ -22,13 +22,13 @@ from tests.jepsen.story import Story
 )
 def test_each_cluster_needs_its_own_init(steps: list[str | None], is_valid: bool) -> None:
     """The steps are facts about `init`, and reported cluster ids."""
-    story = Story()
+    history = HistoryBuilder()
     for step in steps:
         if step is not None and step.startswith("init."):
-            story.fact(step, "n1")
+            history.fact(step, "n1")
         else:
-            story.fact("node.view", "n1", cluster_id=step)
-    assert OneCluster().check(story.lines).valid is is_valid
+            history.fact("node.view", "n1", cluster_id=step)
+    assert OneCluster().check(history.lines).valid is is_valid
 
 
 @pytest.mark.parametrize(

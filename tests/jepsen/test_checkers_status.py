@@ -9,13 +9,13 @@ from collections.abc import Callable
 import pytest
 
 from jepsen.checkers.status import Status
-from tests.jepsen.story import MS, Story
+from tests.jepsen.builder import MS, HistoryBuilder
 
 STATUS = Status()
 
 
-def look(
-    story: Story,
+def add_view(
+    history: HistoryBuilder,
     node: str,
     *,
     leader: str | None,
@@ -27,8 +27,8 @@ def look(
     late: bool = False,
 ) -> None:
     """Add a status report of a node."""
-    asked_ns = int(story.now_ms * MS)
-    story.fact(
+    asked_ns = int(history.now_ms * MS)
+    history.fact(
         "node.view",
         node,
         asked_ns=asked_ns,
@@ -43,114 +43,117 @@ def look(
     )
 
 
-def read(story: Story, node: str, outcome: str, *, took_ms: int = 0) -> None:
+def read(history: HistoryBuilder, node: str, outcome: str, *, took_ms: int = 0) -> None:
     """Add a read at a node."""
-    asked_ns = int(story.now_ms * MS)
-    story.wait(took_ms)
-    story.fact("node.read", node, asked_ns=asked_ns, outcome=outcome)
+    asked_ns = int(history.now_ms * MS)
+    history.wait(took_ms)
+    history.fact("node.read", node, asked_ns=asked_ns, outcome=outcome)
 
 
-def every(story: Story, ms: int, times: int, do: Callable[[int], None]) -> None:
+def every(history: HistoryBuilder, ms: int, times: int, do: Callable[[int], None]) -> None:
     """Repeat something; the function gets the time since the start."""
-    began_ms = story.now_ms
+    began_ms = history.now_ms
     for _ in range(times):
-        do(int(story.now_ms - began_ms))
-        story.wait(ms)
+        do(int(history.now_ms - began_ms))
+        history.wait(ms)
 
 
-def elected() -> Story:
+def elected() -> HistoryBuilder:
     """The first of three nodes is leader in term 1, then the second in term 2."""
-    story = Story()
+    history = HistoryBuilder()
     for node in ("n1", "n2", "n3"):
-        look(story, node, leader="n1")
-    story.wait(1_000)
-    look(story, "n2", leader="n2", term=2)
-    return story
+        add_view(history, node, leader="n1")
+    history.wait(1_000)
+    add_view(history, "n2", leader="n2", term=2)
+    return history
 
 
 def test_a_change_of_leader_that_all_nodes_report_is_valid() -> None:
     """The old leader continues for its election timeout; a suspended node sends one outdated
     report.
     """
-    story = elected()
-    look(story, "n1", leader="n1")
-    story.wait(500)
-    look(story, "n1", leader="n1")
-    story.wait(500)
-    look(story, "n1", leader=None, ready=False)
-    look(story, "n3", leader="n1")
-    story.wait(20_000)
-    look(story, "n3", leader="n1")
-    story.wait(500)
-    look(story, "n3", leader="n2", term=2)
-    read(story, "n3", "ok")
-    verdict = STATUS.check(story.lines)
+    history = elected()
+    add_view(history, "n1", leader="n1")
+    history.wait(500)
+    add_view(history, "n1", leader="n1")
+    history.wait(500)
+    add_view(history, "n1", leader=None, ready=False)
+    add_view(history, "n3", leader="n1")
+    history.wait(20_000)
+    add_view(history, "n3", leader="n1")
+    history.wait(500)
+    add_view(history, "n3", leader="n2", term=2)
+    read(history, "n3", "ok")
+    verdict = STATUS.check(history.lines)
     assert verdict.passed, verdict
     assert "10 responses of 3 nodes judged" in verdict.summary
 
 
-def old_leader(*, late: bool = False) -> Story:
+def old_leader(*, late: bool = False) -> HistoryBuilder:
     """It remains leader in addition to its successor."""
-    story = elected()
-    every(story, 500, 6, lambda _: look(story, "n1", leader="n1", late=late))
-    return story
+    history = elected()
+    every(history, 500, 6, lambda _: add_view(history, "n1", leader="n1", late=late))
+    return history
 
 
-def old_follower() -> Story:
+def old_follower() -> HistoryBuilder:
     """It remains ready with a leader that has been replaced."""
-    story = elected()
-    every(story, 500, 8, lambda _: look(story, "n3", leader="n1"))
-    return story
+    history = elected()
+    every(history, 500, 8, lambda _: add_view(history, "n3", leader="n1"))
+    return history
 
 
-def under_the_dead() -> Story:
+def under_the_dead() -> HistoryBuilder:
     """A follower whose leader is not running, without a new leader."""
-    story = Story()
-    every(story, 500, 8, lambda gone: look(story, "n2", leader="n1", gone_ms=gone))
-    return story
+    history = HistoryBuilder()
+    every(history, 500, 8, lambda gone: add_view(history, "n2", leader="n1", gone_ms=gone))
+    return history
 
 
-def without_a_way() -> Story:
+def without_a_way() -> HistoryBuilder:
     """A follower that cannot reach its leader, but receives its messages."""
-    story = Story()
-    every(story, 500, 10, lambda shut: look(story, "n2", leader="n1", shut_ms=shut))
-    return story
+    history = HistoryBuilder()
+    every(history, 500, 10, lambda shut: add_view(history, "n2", leader="n1", shut_ms=shut))
+    return history
 
 
-def ready_without_a_leader() -> Story:
+def ready_without_a_leader() -> HistoryBuilder:
     """It cannot answer requests, whatever it reports."""
-    story = Story()
-    every(story, 500, 4, lambda _: look(story, "n2", leader=None))
-    return story
+    history = HistoryBuilder()
+    every(history, 500, 4, lambda _: add_view(history, "n2", leader=None))
+    return history
 
 
-def two_words(*, ready: bool) -> Callable[[], Story]:
+def contradiction(*, ready: bool) -> Callable[[], HistoryBuilder]:
     """The two endpoints contradict each other."""
 
-    def told() -> Story:
-        story = Story()
+    def truthful() -> HistoryBuilder:
+        history = HistoryBuilder()
         every(
-            story, 400, 5, lambda _: look(story, "n1", leader="n1", ready=ready, readyz=not ready)
+            history,
+            400,
+            5,
+            lambda _: add_view(history, "n1", leader="n1", ready=ready, readyz=not ready),
         )
-        return story
+        return history
 
-    return told
+    return truthful
 
 
-def ready_and_mute(outcome: str) -> Callable[[], Story]:
+def ready_and_mute(outcome: str) -> Callable[[], HistoryBuilder]:
     """It reports to be ready, but answers no read."""
 
-    def told() -> Story:
-        story = Story()
-        look(story, "n2", leader="n1")
-        read(story, "n2", "ok")
+    def truthful() -> HistoryBuilder:
+        history = HistoryBuilder()
+        add_view(history, "n2", leader="n1")
+        read(history, "n2", "ok")
         for _ in range(12):
-            story.wait(300)
-            look(story, "n2", leader="n1")
-            read(story, "n2", outcome, took_ms=200)
-        return story
+            history.wait(300)
+            add_view(history, "n2", leader="n1")
+            read(history, "n2", outcome, took_ms=200)
+        return history
 
-    return told
+    return truthful
 
 
 LIES = {
@@ -159,8 +162,8 @@ LIES = {
     "a dead leader": (under_the_dead, "n2 is ready, but its leader n1 is not running"),
     "no leader": (ready_without_a_leader, "n2 is ready, but has no leader"),
     "no way": (without_a_way, "n2 is ready, but cannot reach its leader n1"),
-    "ready, readyz not": (two_words(ready=True), "n1 is ready, but /readyz contradicts this"),
-    "readyz, ready not": (two_words(ready=False), "n1 is not ready, but /readyz contradicts"),
+    "ready, readyz not": (contradiction(ready=True), "n1 is ready, but /readyz contradicts this"),
+    "readyz, ready not": (contradiction(ready=False), "n1 is not ready, but /readyz contradicts"),
     "ready and refuses": (ready_and_mute("no_leader"), "n2 is ready, but has answered no read"),
     "ready and silent": (ready_and_mute("late"), "n2 is ready, but has answered no read"),
 }
@@ -169,18 +172,18 @@ LIES = {
 @pytest.mark.parametrize("name", list(LIES))
 def test_a_lie_that_lasts_is_found(name: str) -> None:
     """With a short counterexample."""
-    tell, words = LIES[name]
-    verdict = STATUS.check(tell().lines)
+    build, text = LIES[name]
+    verdict = STATUS.check(build().lines)
     assert verdict.valid is False, verdict
-    assert words in verdict.summary
+    assert text in verdict.summary
     assert 0 < len(verdict.counterexample) <= 3
 
 
 @pytest.mark.parametrize("name", list(LIES))
 def test_a_briefly_outdated_status_is_valid(name: str) -> None:
     """The node could still believe it, or had just been resumed."""
-    tell, _ = LIES[name]
-    lines = tell().lines
+    build, _ = LIES[name]
+    lines = build().lines
     found = next(at for at in range(len(lines)) if STATUS.check(lines[:at]).valid is False)
     assert STATUS.check(lines[: found - 1]).valid in {True, None}
     *shown, last = STATUS.check(lines).counterexample
@@ -197,25 +200,25 @@ def test_a_status_during_network_delays_is_not_checked() -> None:
 
 def test_sleep_is_not_lying() -> None:
     """A node is suspended for seconds, twice, and then sends an outdated report."""
-    story = elected()
-    story.wait(2_000)
+    history = elected()
+    history.wait(2_000)
     for _ in range(2):
-        look(story, "n1", leader="n1")
-        story.wait(5_000)
-    look(story, "n1", leader=None, ready=False)
-    assert STATUS.check(story.lines).passed
+        add_view(history, "n1", leader="n1")
+        history.wait(5_000)
+    add_view(history, "n1", leader=None, ready=False)
+    assert STATUS.check(history.lines).passed
 
 
 def test_a_read_now_and_then_is_service_enough() -> None:
     """A slow node is accepted, and one whose leader stopped for a moment is not judged."""
-    story = Story()
+    history = HistoryBuilder()
     for number in range(40):
-        look(story, "n2", leader="n1")
-        read(story, "n2", "late" if number % 8 else "ok", took_ms=500)
+        add_view(history, "n2", leader="n1")
+        read(history, "n2", "late" if number % 8 else "ok", took_ms=500)
     for number in range(40):
-        look(story, "n2", leader="n1", gone_ms=100 if number % 8 == 0 else 0)
-        read(story, "n2", "late", took_ms=500)
-    verdict = STATUS.check(story.lines)
+        add_view(history, "n2", leader="n1", gone_ms=100 if number % 8 == 0 else 0)
+        read(history, "n2", "late", took_ms=500)
+    verdict = STATUS.check(history.lines)
     assert verdict.passed, verdict
 
 

@@ -140,7 +140,7 @@ async def test_no_answer_in_time_leaves_it_open() -> None:
     """The request may have been executed."""
     async with asking(n1=Scripted(SILENCE)) as client:
         ask = request("lock.release", "a", {"session": "s", "token": 1})
-        reply = await client.do("lock.release", "a", {}, ask, patience_s=0.02)
+        reply = await client.do("lock.release", "a", {}, ask, timeout_s=0.02)
     assert (reply.outcome, reply.error) == (Type.INFO, "late")
 
 
@@ -276,8 +276,8 @@ async def test_a_paused_slot_waits_until_it_is_resumed() -> None:
     """Other slots continue."""
     arena = Arena(Recorder(), random.Random(7), {"n1": ("http://a", "http://b")})
     arena.pause(0)
-    await arena.breathe(1)
-    waiting = asyncio.create_task(arena.breathe(0))
+    await arena.wait_resumed(1)
+    waiting = asyncio.create_task(arena.wait_resumed(0))
     await asyncio.sleep(0)
     assert not waiting.done() and arena.is_paused(0)
     arena.resume(0)
@@ -295,8 +295,8 @@ async def test_a_rest_ends_with_the_run() -> None:
 def test_chance_is_the_same_for_the_same_seed_and_name() -> None:
     """Other random numbers have no influence."""
     one, other = [Arena(Recorder(), random.Random(7), {"n1": ("http://a",)}) for _ in range(2)]
-    one.lots("noise").random()
-    assert one.lots("x").random() == other.lots("x").random() != other.lots("y").random()
+    one.rng_for("noise").random()
+    assert one.rng_for("x").random() == other.rng_for("x").random() != other.rng_for("y").random()
 
 
 def test_every_node_wants_a_url_for_each_slot() -> None:

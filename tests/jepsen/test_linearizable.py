@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from jepsen import models
-from jepsen.crosscheck import make, register_history, spoil
+from jepsen.crosscheck import corrupt, make, register_history
 from jepsen.history import Line, Operation, Type
 from jepsen.linearizable import (
     Model,
@@ -152,7 +152,7 @@ def test_the_search_agrees_with_trying_every_order() -> None:
         rng = random.Random(seed)
         operations = register_history(rng, has_cas=True)[: rng.randrange(3, 7)]
         if rng.random() < 0.7:
-            operations = spoil(rng, operations)
+            operations = corrupt(rng, operations)
         expected = is_possible(models.register(-1), operations)
         found[expected] += 1
         print(f"replay: seed {seed}")
@@ -409,6 +409,6 @@ def test_a_full_semaphore_reports_its_limit() -> None:
         op("acquire", {"session": "a"}, {"token": 1}, at=(2, 3)),
     ]
     for limit, valid in ((1, True), (2, False)):
-        told = {"code": "semaphore_full", "free": 0, "limit": limit}
-        refusal = op("acquire", {"session": "b"}, told, at=(4, 5))
+        recorded = {"code": "semaphore_full", "free": 0, "limit": limit}
+        refusal = op("acquire", {"session": "b"}, recorded, at=(4, 5))
         assert search(models.semaphore(), [*history, refusal]).valid is valid

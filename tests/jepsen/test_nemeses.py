@@ -16,7 +16,7 @@ import pytest
 from jepsen import nemeses
 from jepsen.history import Line, Recorder, Type
 from jepsen.nemeses import files, members
-from jepsen.nemeses.base import Fault, Lanes, Scene, Touched, meanwhile, rest
+from jepsen.nemeses.base import Fault, FaultContext, Lanes, Touched, meanwhile, rest
 from jepsen.testbed import Testbed, View
 
 
@@ -30,13 +30,13 @@ def fault(name: str, *, nodes_least: int = 3, weight: int = 1) -> Fault:
     """Create a fault that selects a random node and does nothing."""
 
     @asynccontextmanager
-    async def make(scene: Scene) -> AsyncIterator[Touched]:
-        yield {"nodes": scene.some_nodes(1)}
+    async def make(context: FaultContext) -> AsyncIterator[Touched]:
+        yield {"nodes": context.some_nodes(1)}
 
     return Fault(name, "test", make, (0.0, 0.001), nodes_least=nodes_least, weight=weight)
 
 
-async def told(nemesis: Lanes, seed: int, count: int) -> list[Line]:
+async def recorded(nemesis: Lanes, seed: int, count: int) -> list[Line]:
     """Return the first lines of a nemesis."""
     recorder, stop = Recorder(), asyncio.Event()
     bed = cast(Testbed, Names())
@@ -58,7 +58,7 @@ async def test_a_seed_gives_the_same_faults_again(seed: int) -> None:
 
     async def drawn(number: int) -> list[tuple[str, object]]:
         nemesis = lanes(*(fault(name) for name in "abcdef"))
-        return [(line.f, line.value) for line in await told(nemesis, number, 24)][:24]
+        return [(line.f, line.value) for line in await recorded(nemesis, number, 24)][:24]
 
     assert await drawn(seed) == await drawn(seed)
     assert await drawn(seed) != await drawn(seed + 1)
@@ -66,7 +66,7 @@ async def test_a_seed_gives_the_same_faults_again(seed: int) -> None:
 
 async def test_every_fault_comes_before_one_comes_too_often(seed: int) -> None:
     """The deck contains each fault according to its weight."""
-    lines = await told(lanes(fault("a"), fault("b", weight=3), fault("c")), seed, 20)
+    lines = await recorded(lanes(fault("a"), fault("b", weight=3), fault("c")), seed, 20)
     begun = [line.f for line in lines if line.value["phase"] == "begin"]
     assert sorted(begun[:5]) == ["a", "b", "b", "b", "c"]
     assert sorted(begun[5:10]) == ["a", "b", "b", "b", "c"]
@@ -76,7 +76,7 @@ async def test_faults_are_recorded_in_pairs(seed: int) -> None:
     """Both lines share name and value, except for the phase; the second one is also recorded at the
     end of the run.
     """
-    lines = await told(lanes(fault("a"), fault("b")), seed, 7)
+    lines = await recorded(lanes(fault("a"), fault("b")), seed, 7)
     assert {line.process for line in lines} == {-1}
     assert {line.type for line in lines} == {Type.INFO}
     for begin, end in zip(lines[::2], lines[1::2], strict=True):
@@ -89,7 +89,7 @@ async def test_the_end_of_a_failed_fault_is_recorded(seed: int) -> None:
     """The exception ends the nemesis and is passed on."""
 
     @asynccontextmanager
-    async def make(_scene: Scene) -> AsyncIterator[Touched]:
+    async def make(_context: FaultContext) -> AsyncIterator[Touched]:
         yield {}
         raise RuntimeError("cannot be undone")
 
@@ -104,7 +104,7 @@ async def test_the_end_of_a_failed_fault_is_recorded(seed: int) -> None:
 
 async def test_a_fault_for_larger_clusters_is_passed_over(seed: int) -> None:
     """A cluster of three has no faults for five nodes."""
-    lines = await told(lanes(fault("large", nodes_least=5), fault("small")), seed, 8)
+    lines = await recorded(lanes(fault("large", nodes_least=5), fault("small")), seed, 8)
     assert {line.f for line in lines} == {"small"}
 
 
@@ -177,7 +177,7 @@ class Others:
         self._late_for -= 1
         return self._late_for >= 0
 
-    async def look(self, name: str) -> View | None:
+    async def view(self, name: str) -> View | None:
         self.asked.add(name)
         return self._views[name]
 
@@ -229,11 +229,11 @@ async def test_a_change_of_members_is_repeated_until_it_succeeds() -> None:
             assert command == ("replace", "n2")
             raise RuntimeError(outputs.pop(0))
 
-        async def look(self, _name: str) -> View:
+        async def view(self, _name: str) -> View:
             return View("n2", "n1", "follower", 3, 9, 9, "d", ready=next(is_ready))
 
-    scene = Scene(cast(Testbed, Bed()), random.Random(0), Recorder())
-    await members.change(scene, "replace", "n2")
+    context = FaultContext(cast(Testbed, Bed()), random.Random(0), Recorder())
+    await members.change(context, "replace", "n2")
     assert not outputs
 
 
@@ -287,8 +287,8 @@ def test_exactly_one_bit_is_flipped(data: Path, rng: random.Random) -> None:
 def test_a_missing_file_is_not_damaged(tmp_path: Path, rng: random.Random) -> None:
     """A new node has no snapshot."""
     cut = files.cut_short("journal-*.seg")
-    for harm in (files.torn_tail, cut, files.garbage_tail, files.lost("snapshot-*")):
-        assert harm(tmp_path, rng) is None
+    for damage in (files.torn_tail, cut, files.garbage_tail, files.lost("snapshot-*")):
+        assert damage(tmp_path, rng) is None
 
 
 def test_only_the_newest_segment_is_truncated_or_lost(data: Path, rng: random.Random) -> None:

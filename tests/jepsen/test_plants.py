@@ -23,8 +23,8 @@ from jepsen.simulation import workloads as simulated_workloads
 from jepsen.simulation.plan import PROFILES
 from jepsen.tools.toxiproxy_server import ROOT
 from jepsen.zoo import hunt
+from jepsen.zoo.bug import Plant, edited, planted, replaced
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import Plant, edited, planted, replaced
 
 SIMULATOR_SOURCE = "".join(
     file.read_text(encoding="utf-8")

@@ -42,7 +42,9 @@ def test_both_checkers_agree_on_random_histories(program: Path) -> None:
 
 def test_porcupine_detects_an_invalid_history(program: Path) -> None:
     """Porcupine detects an invalid history independently."""
-    bad = next(made for made in map(make, range(1_000)) if made.is_spoilt and ours(made) is False)
-    good = make(next(seed for seed in range(1_000) if not make(seed).is_spoilt))
-    swapped = Made(bad.model, bad.operations, is_spoilt=False)
+    bad = next(
+        made for made in map(make, range(1_000)) if made.is_corrupted and ours(made) is False
+    )
+    good = make(next(seed for seed in range(1_000) if not make(seed).is_corrupted))
+    swapped = Made(bad.model, bad.operations, is_corrupted=False)
     assert theirs(program, [bad, good, swapped]) == [False, True, False]

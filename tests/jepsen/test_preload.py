@@ -206,7 +206,7 @@ def test_writes_fail_on_request(play: Play, disk: NodeDisk, full: bool) -> None:
     code = errno.ENOSPC if full else errno.EIO
     third = 4 if full else -code
     assert out.split() == ["8", "8", str(third), str(-code), str(full)]
-    disk.behave()
+    disk.reset_faults()
     assert play("print(os.write(os.open(at('log'), os.O_WRONLY | os.O_APPEND), b'1'))") == "1\n"
 
 
@@ -312,14 +312,14 @@ def test_a_process_ends_at_the_third_write_once(
 
 
 @pytest.mark.parametrize(
-    ("moment", "heard"), [("BEFORE", b""), ("HALF", b"1234"), ("AFTER", b"12345678")]
+    ("moment", "received"), [("BEFORE", b""), ("HALF", b"1234"), ("AFTER", b"12345678")]
 )
 @pytest.mark.parametrize("how", ["send(b'12345678')", "sendmsg([b'12345678'])"])
 def test_a_process_ends_beside_a_sending(
     ended: Callable[[str], subprocess.CompletedProcess[str]],
     disk: NodeDisk,
     moment: str,
-    heard: bytes,
+    received: bytes,
     how: str,
 ) -> None:
     """Nothing, half or all of the message was sent."""
@@ -330,7 +330,7 @@ def test_a_process_ends_beside_a_sending(
         assert ended(steps).returncode == -signal.SIGKILL
         line, _ = server.accept()
         with line:
-            assert line.recv(100) == heard
+            assert line.recv(100) == received
 
 
 def test_a_child_takes_its_node_along(

@@ -12,8 +12,8 @@ import pytest
 
 from jepsen.history import Line, Recorder, Type
 from jepsen.reports import Facts, Leader, figures, html, index, junit, lanes, results, write_all
+from jepsen.reports.formatting import length_of, shown, time_of
 from jepsen.reports.timeline import POINTS_MAX, tick_step_ns
-from jepsen.reports.words import length_of, shown, time_of
 from jepsen.verdicts import Verdict, accept, reject, undecided
 
 HOSTILE = (
@@ -321,8 +321,8 @@ def test_junit_has_a_case_per_check_and_a_failure_for_all_that_did_not_pass(tmp_
     failures = [case.find("failure") for case in cases]
     assert failures[0] is None and failures[1] is not None and failures[2] is not None
     assert failures[1].get("message") == "held twice"
-    told = failures[1].text or ""
-    assert facts_of().replay in told and told.count('"time_ns"') == 3
+    recorded = failures[1].text or ""
+    assert facts_of().replay in recorded and recorded.count('"time_ns"') == 3
     assert failures[2].get("type") == "undecided"
 
 

@@ -14,7 +14,7 @@ from jepsen.nemeses.base import NEMESIS
 from jepsen.runner import Outcome, Plan, Tools, outages, run
 from jepsen.toxiproxy import Server
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
 
 
 class Opened:
@@ -77,7 +77,7 @@ async def test_a_run_leaves_a_judged_folder(toxiproxy_server: Server, tmp_path: 
     outcome = await run(
         plan,
         Tools(server=toxiproxy_server),
-        say=lambda _: None,
+        echo=lambda _: None,
         makers={"openers": lambda: workload},
     )
     assert outcome.trouble == ""
@@ -104,7 +104,7 @@ async def test_members_change_during_a_run(toxiproxy_server: Server, tmp_path: P
     """Two nodes are added, and two others removed; the checkers use the nodes that are left."""
     plan = Plan(workload="openers", nemesis="resize", seed=1, minutes=0.05, out=tmp_path, slots=1)
     tools = Tools(server=toxiproxy_server)
-    outcome = await run(plan, tools, say=lambda _: None, makers={"openers": Openers})
+    outcome = await run(plan, tools, echo=lambda _: None, makers={"openers": Openers})
     assert (outcome.trouble, outcome.counts) == ("", {"resize": 1})
     assert not [verdict for verdict in outcome.verdicts if verdict.valid is False]
     lines = history.load(outcome.folder / "history.jsonl")
@@ -119,7 +119,7 @@ async def test_a_run_that_cannot_start_is_reported_with_the_reason(
     """The shim is missing; the exit code means neither passed nor violated."""
     plan = Plan(workload="x", nemesis="power-all", seed=1, minutes=1, out=tmp_path)
     bare = Tools(server=toxiproxy_server)
-    outcome = await run(plan, bare, say=lambda _: None, makers={"x": Openers})
+    outcome = await run(plan, bare, echo=lambda _: None, makers={"x": Openers})
     assert "C compiler" in outcome.trouble
     assert outcome.exit_code == 2
     assert (outcome.folder / "report.html").exists()

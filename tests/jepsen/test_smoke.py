@@ -29,10 +29,10 @@ def line() -> ModuleType:
 
 
 def plans(
-    line: ModuleType, monkeypatch: pytest.MonkeyPatch, *words: str
+    line: ModuleType, monkeypatch: pytest.MonkeyPatch, *arguments: str
 ) -> list[tuple[str, str, int, float]]:
     """Return the plans for these arguments."""
-    monkeypatch.setattr(sys, "argv", ["jepsen-style", *words])
+    monkeypatch.setattr(sys, "argv", ["jepsen-style", *arguments])
     return [
         (plan.workload, plan.nemesis, plan.seed, plan.minutes)
         for plan in line._plans(line._options())
@@ -54,17 +54,26 @@ def test_the_smoke_is_a_fixed_choice(line: ModuleType, monkeypatch: pytest.Monke
 
 def test_minutes_are_shared_by_all_runs(line: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every workload with every nemesis and every seed."""
-    words = ("--workload", "all", "--nemesis", "none,mixed", "--seeds", "3:5", "--minutes", "15")
-    chosen = plans(line, monkeypatch, *words)
+    arguments = (
+        "--workload",
+        "all",
+        "--nemesis",
+        "none,mixed",
+        "--seeds",
+        "3:5",
+        "--minutes",
+        "15",
+    )
+    chosen = plans(line, monkeypatch, *arguments)
     assert len(chosen) == 2 * 2 * len(workloads.WORKLOADS)
     assert {seed for _, _, seed, _ in chosen} == {3, 4}
     assert sum(minutes for *_, minutes in chosen) == pytest.approx(15, abs=0.01)
 
 
-@pytest.mark.parametrize("words", [("--workload", "gardening"), ("--nemesis", "mixed,hail")])
-def test_an_invalid_name_is_refused(words: tuple[str, str]) -> None:
+@pytest.mark.parametrize("arguments", [("--workload", "gardening"), ("--nemesis", "mixed,hail")])
+def test_an_invalid_name_is_refused(arguments: tuple[str, str]) -> None:
     """Before anything starts, with a hint where to find the names."""
-    command = [sys.executable, str(ROOT / "jepsen-style"), *words]
+    command = [sys.executable, str(ROOT / "jepsen-style"), *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert ended.returncode == 2
     assert "--list" in ended.stderr

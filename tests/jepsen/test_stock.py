@@ -21,7 +21,7 @@ async def test_a_calm_run_passes(toxiproxy_server: Server, tmp_path: Path) -> No
     assert plan.name == "register-none-1-stock"
     assert plan.replay.endswith("--stock")
     outcome = await run(
-        plan, Tools(server=toxiproxy_server), say=lambda _: None, makers=dict(WORKLOADS)
+        plan, Tools(server=toxiproxy_server), echo=lambda _: None, makers=dict(WORKLOADS)
     )
     assert outcome.trouble == ""
     verdicts = {verdict.check: verdict for verdict in outcome.verdicts}
@@ -39,7 +39,7 @@ def test_a_member_has_its_own_name_and_another_address_to_dial() -> None:
 
 def test_an_increment_that_is_lost_is_seen() -> None:
     """It was acknowledged, but is missing in the sum."""
-    said = [
+    events = [
         (0, Type.INVOKE, "counter.add", {"value": 4}),
         (0, Type.OK, "counter.add", {"value": True}),
         (1, Type.INVOKE, "counter.read", {}),
@@ -47,7 +47,7 @@ def test_an_increment_that_is_lost_is_seen() -> None:
     ]
     lines = [
         Line(index, index, process, kind, f, "a", value)
-        for index, (process, kind, f, value) in enumerate(said)
+        for index, (process, kind, f, value) in enumerate(events)
     ]
     checkers = (Linear("counter", models.counter()), Kept("counter"))
     assert [checker.check(lines).valid for checker in checkers] == [False, False]

@@ -76,7 +76,7 @@ async def test_a_cut_client_link_is_cut_and_mended(bed: Testbed) -> None:
         await bed.cut(bed.link_of(0, node))
         with pytest.raises(aiohttp.ClientError):
             await http.get(f"{url}/livez")
-        await bed.mend_all()
+        await bed.repair_all()
         async with http.get(f"{url}/livez") as response:
             assert response.status == 200
 
@@ -99,18 +99,18 @@ async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> N
         await do(way)
         await bed.silence(back, stream="upstream")
         await until(is_known, "who is gone, and what is shut")
-        await bed.mend(back)
+        await bed.repair(back)
         # Both can send on the other connection.
         assert (bed.gone_ms(near), bed.shut_ms(near, far), bed.shut_ms(far, near)) == (0, 0, 0)
         bed.resume(far)
-        await bed.mend(way)
+        await bed.repair(way)
         assert (bed.gone_ms(far), bed.shut_ms(near, far)) == (0, 0)
     assert not bed.is_late
     await bed.poison("latency", bed.link_of(0, near), stream="upstream", latency=1)
     assert not bed.is_late
     await bed.poison("latency", way, stream="upstream", latency=1)
     assert bed.is_late
-    await bed.mend_all()
+    await bed.repair_all()
     assert bed.is_late, "what was held up is still on its way"
     await bed.kill9(far)
 

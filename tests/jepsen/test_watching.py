@@ -62,8 +62,8 @@ async def test_lost_events_are_reported() -> None:
     async with asking(n1=node) as client:
         stream = Stream(client.links, 0, "s")
         await stream.follow(client.links, until=41)
-        told = [line.value for line in client.arena.recorder.lines if line.f == "watch.resync"]
-    assert told == [lost]
+        recorded = [line.value for line in client.arena.recorder.lines if line.f == "watch.resync"]
+    assert recorded == [lost]
     assert stream.last_id == 41
 
 

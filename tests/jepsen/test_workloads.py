@@ -146,7 +146,7 @@ async def test_its_checkers_accept_a_calm_cluster(
 
 # Simulated errors.
 
-Warp = Callable[[Ask, Reply], Reply]
+ReplyFilter = Callable[[Ask, Reply], Reply]
 SPARED = 4
 """Number of correct responses of a type before the first wrong one."""
 
@@ -154,10 +154,10 @@ TOLD = 6
 """Number of wrong responses, if more would prevent the end of the workload."""
 
 
-def granted_though_refused(code: str) -> Warp:
+def granted_though_refused(code: str) -> ReplyFilter:
     """Change refused acquires to grants with unknown tokens."""
 
-    def warp(ask: Ask, reply: Reply) -> Reply:
+    def reply_filter(ask: Ask, reply: Reply) -> Reply:
         if reply.error != code or ask.body is None:
             return reply
         token = (reply.body.get("holder_token") or 0) + 1
@@ -167,32 +167,32 @@ def granted_though_refused(code: str) -> Warp:
             body = {"locks": [{**lock, "token": number} for number, lock in asked]}
         return Reply(Type.OK, 200, body, "", reply.index, reply.node)
 
-    return warp
+    return reply_filter
 
 
 def changed(
     fits: Callable[[Ask, Reply], bool],
     change: Callable[[Ask, Any], Any],
     spared: int = SPARED,
-) -> Warp:
+) -> ReplyFilter:
     """Change the bodies of matching responses, except for the first few."""
     seen = 0
 
-    def warp(ask: Ask, reply: Reply) -> Reply:
+    def reply_filter(ask: Ask, reply: Reply) -> Reply:
         nonlocal seen
         if not reply.is_ok or not fits(ask, reply):
             return reply
         seen += 1
         return reply if seen <= spared else replace(reply, body=change(ask, reply.body))
 
-    return warp
+    return reply_filter
 
 
-def ended(fits: Callable[[Ask, Reply], bool]) -> Warp:
+def ended(fits: Callable[[Ask, Reply], bool]) -> ReplyFilter:
     """Report live sessions as ended."""
     body = {"code": "session_expired", "definite": True}
 
-    def warp(ask: Ask, reply: Reply) -> Reply:
+    def reply_filter(ask: Ask, reply: Reply) -> Reply:
         if not reply.is_ok or not fits(ask, reply):
             return reply
         session = {"session": reply.body["session"]}
@@ -200,15 +200,15 @@ def ended(fits: Callable[[Ask, Reply], bool]) -> Warp:
             reply, outcome=Type.FAIL, status=410, error="session_expired", body=body | session
         )
 
-    return warp
+    return reply_filter
 
 
-def same_again(path_end: str, member: str) -> Warp:
+def same_again(path_end: str, member: str) -> ReplyFilter:
     """Repeat a value of one response in the next ones, a few times."""
     last: Any = None
     seen = 0
 
-    def warp(ask: Ask, reply: Reply) -> Reply:
+    def reply_filter(ask: Ask, reply: Reply) -> Reply:
         nonlocal last, seen
         if not reply.is_ok or not ask.path.endswith(path_end) or not reply.body[member]:
             return reply
@@ -218,14 +218,14 @@ def same_again(path_end: str, member: str) -> Warp:
             return reply
         return replace(reply, body={**reply.body, member: mine})
 
-    return warp
+    return reply_filter
 
 
-def other_answer_to_repeats() -> Warp:
+def other_answer_to_repeats() -> ReplyFilter:
     """Return a different token for each repeated request."""
     seen: set[str] = set()
 
-    def warp(ask: Ask, reply: Reply) -> Reply:
+    def reply_filter(ask: Ask, reply: Reply) -> Reply:
         if not reply.is_ok or ask.key is None or "token" not in (reply.body or {}):
             return reply
         if ask.key not in seen:
@@ -233,7 +233,7 @@ def other_answer_to_repeats() -> Warp:
             return reply
         return replace(reply, body={**reply.body, "token": reply.body["token"] + 1})
 
-    return warp
+    return reply_filter
 
 
 def _ends(path_end: str) -> Callable[[Ask, Reply], bool]:
@@ -244,7 +244,7 @@ def _shows_a_session(ask: Ask, _reply: Reply) -> bool:
     return ask.is_read and ask.path.startswith("/v1/sessions/")
 
 
-class DeafLinks(Links):
+class LossyLinks(Links):
     """Streams that omit a grant each time they are opened."""
 
     @asynccontextmanager
@@ -263,9 +263,9 @@ class DeafLinks(Links):
                 yield event
 
 
-class DeafWatch(Watch):
+class LossyWatch(Watch):
     def links(self, arena: Arena) -> Links:
-        return DeafLinks(arena)
+        return LossyLinks(arena)
 
 
 class CarelessFenced(Fenced):
@@ -286,33 +286,39 @@ class CarefulUnfenced(Unfenced):
 
 LIES: dict[str, tuple[Callable[..., Workload], str]] = {
     "locks": (
-        lambda **options: make("locks", warp=granted_though_refused("lock_held"), **options),
+        lambda **options: make(
+            "locks", reply_filter=granted_though_refused("lock_held"), **options
+        ),
         "K2",
     ),
     "shared-locks": (
-        lambda **options: make("shared-locks", warp=granted_though_refused("lock_held"), **options),
+        lambda **options: make(
+            "shared-locks", reply_filter=granted_though_refused("lock_held"), **options
+        ),
         "K2",
     ),
     "multilocks": (
-        lambda **options: make("multilocks", warp=granted_though_refused("lock_held"), **options),
+        lambda **options: make(
+            "multilocks", reply_filter=granted_though_refused("lock_held"), **options
+        ),
         "K2",
     ),
     "fenced": (CarelessFenced, "K3"),
     "unfenced": (CarefulUnfenced, "K3"),
     "semaphores": (
         lambda **options: make(
-            "semaphores", warp=granted_though_refused("semaphore_full"), **options
+            "semaphores", reply_filter=granted_though_refused("semaphore_full"), **options
         ),
         "K1",
     ),
     "tickets": (
-        lambda **options: make("tickets", warp=same_again("/claim", "ticket"), **options),
+        lambda **options: make("tickets", reply_filter=same_again("/claim", "ticket"), **options),
         "K4",
     ),
     "fifos": (
         lambda **options: make(
             "fifos",
-            warp=changed(
+            reply_filter=changed(
                 lambda ask, reply: ask.is_read and "position" in reply.body,
                 lambda _ask, body: {**body, "position": body["position"] + 50},
                 spared=0,
@@ -324,19 +330,19 @@ LIES: dict[str, tuple[Callable[..., Workload], str]] = {
     "rooms": (
         lambda **options: make(
             "rooms",
-            warp=changed(_ends("/join"), lambda _ask, body: {**body, "position": 1}),
+            reply_filter=changed(_ends("/join"), lambda _ask, body: {**body, "position": 1}),
             **options,
         ),
         "K4",
     ),
     "jobs": (
-        lambda **options: make("jobs", warp=same_again("/reserve", "jobs"), **options),
+        lambda **options: make("jobs", reply_filter=same_again("/reserve", "jobs"), **options),
         "K7",
     ),
     "tasks": (
         lambda **options: make(
             "tasks",
-            warp=changed(
+            reply_filter=changed(
                 lambda ask, _reply: ask.is_read,
                 lambda _ask, body: {**body, "free_count": body["run_count"] + 1},
             ),
@@ -347,22 +353,24 @@ LIES: dict[str, tuple[Callable[..., Workload], str]] = {
     "sessions": (
         lambda **options: make(
             "sessions",
-            warp=ended(_shows_a_session),
+            reply_filter=ended(_shows_a_session),
             **options,
         ),
         "K6",
     ),
-    "watch": (DeafWatch, "K10"),
+    "watch": (LossyWatch, "K10"),
     "exactly-once": (
-        lambda **options: make("exactly-once", warp=other_answer_to_repeats(), **options),
+        lambda **options: make("exactly-once", reply_filter=other_answer_to_repeats(), **options),
         "K9",
     ),
     "naive": (
-        lambda **options: make("naive", warp=granted_though_refused("lock_held"), **options),
+        lambda **options: make(
+            "naive", reply_filter=granted_though_refused("lock_held"), **options
+        ),
         "K2",
     ),
     "mixed": (
-        lambda **options: make("mixed", warp=ended(_shows_a_session), **options),
+        lambda **options: make("mixed", reply_filter=ended(_shows_a_session), **options),
         "K6",
     ),
 }

@@ -14,9 +14,9 @@ from coterie.replication.engine import Engine
 from jepsen.runner import Plan
 from jepsen.tools.toxiproxy_server import ROOT
 from jepsen.zoo import hunt, serve, table
+from jepsen.zoo.bug import Plant, Simulated, replaced
 from jepsen.zoo.hunt import Found
 from jepsen.zoo.registry import ZOO, chosen
-from jepsen.zoo.species import Plant, Simulated, replaced
 
 # They are found within a few seconds of virtual time; `python -m jepsen.zoo` tests all.
 FOUND = (
@@ -107,14 +107,14 @@ def test_plants_are_chosen_by_the_beginnings_of_their_names() -> None:
         chosen("g12,nosuch")
 
 
-def node(*words: str, permit: str | None) -> subprocess.CompletedProcess[str]:
+def node(*arguments: str, permit: str | None) -> subprocess.CompletedProcess[str]:
     """Run the launcher."""
     environ = {key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")}
     environ["PYTHONPATH"] = os.pathsep.join([str(ROOT / "cluster"), str(ROOT / "jepsen-style")])
     if permit is not None:
         environ[serve.PERMIT] = permit
     return subprocess.run(
-        [sys.executable, "-P", "-m", "jepsen.zoo.serve", *words],
+        [sys.executable, "-P", "-m", "jepsen.zoo.serve", *arguments],
         env=environ,
         capture_output=True,
         text=True,

@@ -43,7 +43,7 @@ class Bench:
         groups = (Group(Origin("a", 1), 0, requests),) if requests else ()
         index = self.machine.index + 1
         answers = self.machine.apply(index, LogEntry(now_ms, 0, groups))
-        told = [NewOutcome(REQUEST, None, outcome) for outcome in fresh] or [
+        recorded = [NewOutcome(REQUEST, None, outcome) for outcome in fresh] or [
             NewOutcome(a.request, None, a.outcome) for a in answers
         ]
         self.checker.applied(
@@ -51,7 +51,7 @@ class Bench:
                 index,
                 self.machine.now_ms,
                 now_ms * 1000,
-                told,
+                recorded,
                 [],
                 [],
                 frozenset(),

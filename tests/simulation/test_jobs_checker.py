@@ -7,8 +7,8 @@ import pytest
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import Hold, Job, Tube
+from jepsen.zoo.bug import edited, planted
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import edited, planted
 from tests.simulation.planted import Plant, assert_detected
 
 pytestmark = pytest.mark.usefixtures("quiet")

@@ -24,7 +24,7 @@ SILENT = replace(TCP, slow=0.0)
 class Bench:
     """A receiver with its own heap of events, which records all messages."""
 
-    def __init__(self, weather: LinkQuality, seed: int = 1) -> None:
+    def __init__(self, link_quality: LinkQuality, seed: int = 1) -> None:
         self.now_us = 0
         self.listening = {"a", "b", "c"}
         self.arrived: list[tuple[str, str, bytes]] = []
@@ -32,21 +32,21 @@ class Bench:
         self._heap: list[tuple[int, int, Callable[..., None], tuple[object, ...]]] = []
         self._pushed = 0
         self.network = Network(
-            self, ["a", "b", "c"], weather, lambda name: random.Random(f"{seed}/{name}")
+            self, ["a", "b", "c"], link_quality, lambda name: random.Random(f"{seed}/{name}")
         )
         for name in ("a", "b", "c"):
             self.network.node_up(name)
         self.run(SECOND)
 
-    def at(self, time_us: int, act: Callable[..., None], *args: object, lane: int = 0) -> None:
+    def at(self, time_us: int, callback: Callable[..., None], *args: object, lane: int = 0) -> None:
         self._pushed += 1
-        heapq.heappush(self._heap, (time_us, self._pushed, act, args))
+        heapq.heappush(self._heap, (time_us, self._pushed, callback, args))
 
     def run(self, for_us: int) -> None:
         end_us = self.now_us + for_us
         while self._heap and self._heap[0][0] <= end_us:
-            self.now_us, _, act, args = heapq.heappop(self._heap)
-            act(*args)
+            self.now_us, _, callback, args = heapq.heappop(self._heap)
+            callback(*args)
         self.now_us = end_us
 
     def deliver(self, source: str, target: str, hello: None, frame: bytes) -> None:
@@ -110,8 +110,8 @@ def test_a_reset_loses_messages_in_transit() -> None:
 
 
 def test_a_direction_can_be_blocked() -> None:
-    for weather in (SILENT, replace(HARSH, lost=0.0)):
-        bench = Bench(weather)
+    for link_quality in (SILENT, replace(HARSH, lost=0.0)):
+        bench = Bench(link_quality)
         bench.network.cut("a", "b")
         bench.send(20, "a", "b")
         bench.send(20, "b", "a")
@@ -125,7 +125,7 @@ def test_a_short_blockade_delays_a_stream_and_a_long_one_breaks_it() -> None:
     bench.network.cut("a", "b")
     bench.send(5)
     bench.run(100 * MS)
-    bench.network.mend("a", "b")
+    bench.network.repair("a", "b")
     bench.run(SECOND)
     assert bench.numbers() == list(range(5))
 
@@ -133,7 +133,7 @@ def test_a_short_blockade_delays_a_stream_and_a_long_one_breaks_it() -> None:
     bench.send(5, first=10)
     bench.run(10 * SECOND)
     assert ("down", "a", "b") in bench.events
-    bench.network.mend("a", "b")
+    bench.network.repair("a", "b")
     bench.run(SECOND)
     assert bench.numbers() == list(range(5))
     bench.send(1, first=50)
@@ -152,8 +152,8 @@ def test_datagrams_are_lost_repeated_and_reordered() -> None:
 
 
 def test_datagrams_arrive_after_a_restart_and_streams_do_not() -> None:
-    for weather, arrives in ((replace(HARSH, lost=0.0), True), (SILENT, False)):
-        bench = Bench(replace(weather, delay_us=(500 * MS, 600 * MS)))
+    for link_quality, arrives in ((replace(HARSH, lost=0.0), True), (SILENT, False)):
+        bench = Bench(replace(link_quality, delay_us=(500 * MS, 600 * MS)))
         bench.send(5)
         bench.listening.discard("b")
         bench.network.node_down("b")
@@ -170,8 +170,8 @@ def test_datagrams_arrive_after_a_restart_and_streams_do_not() -> None:
 
 
 def test_types_of_messages_can_have_different_behaviour() -> None:
-    weather = replace(SILENT, stream=False, special={6: MessageRule(repeated=1.0)})
-    bench = Bench(weather)
+    link_quality = replace(SILENT, stream=False, special={6: MessageRule(repeated=1.0)})
+    bench = Bench(link_quality)
     bench.network.send("a", "b", frame(1, tag=1), bench.now_us)
     bench.network.send("a", "b", frame(2, tag=6), bench.now_us)
     bench.run(SECOND)

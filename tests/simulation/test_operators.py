@@ -381,7 +381,7 @@ def test_the_status_says_why_a_member_is_refused() -> None:
     site.empty("n2", peers=())
     site["n2"].is_apart, site["n2"].replica = True, None
     assert site.init("n2") is None
-    site.network.mend_all()
+    site.network.repair_all()
     site.run(2.0)
     assert site.node("n1").status().refusals == {
         "n2": "it refused n1: it belongs to another cluster"
@@ -419,7 +419,7 @@ def test_a_copy_of_a_running_node_stops(copied: str, witness: str, is_restarted:
     site.stop(witness)
     site.start(copied)
     assert not site[copied].is_up
-    site.network.mend_all()
+    site.network.repair_all()
     site.start(witness)
     site.until(site.serving)
     assert site.node(witness).machine.counts().jobs == 5
@@ -496,7 +496,7 @@ def test_a_copy_of_the_only_voter_waits_for_the_members(delay_s: float) -> None:
     """They find it at their next attempt to connect, which may be after an election timeout."""
     site = grown_from_one()
     site.cut(("n1",), ("n2", "n3"))
-    site.after(int(delay_s * SECOND), site.network.mend_all)
+    site.after(int(delay_s * SECOND), site.network.repair_all)
     assert stops_without_leading(site, "n1")
 
 

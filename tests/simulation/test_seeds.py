@@ -107,10 +107,10 @@ def test_a_cluster_without_faults() -> None:
 def test_a_seed_can_be_repeated() -> None:
     """With and without a trace."""
     first = run_job(Job(11, seconds=8.0))
-    told = run_job(Job(11, seconds=8.0), Trace(keep=True))
-    assert first.hash == told.hash
-    assert first.counts == told.counts
-    assert told.story
+    recorded = run_job(Job(11, seconds=8.0), Trace(keep=True))
+    assert first.hash == recorded.hash
+    assert first.counts == recorded.counts
+    assert recorded.trace_text
 
 
 @pytest.mark.long
@@ -140,7 +140,7 @@ def test_a_plan_depends_on_its_seed() -> None:
     plans = [make_plan(seed) for seed in range(60)]
     assert plans == [make_plan(seed) for seed in range(60)]
     assert {plan.nodes for plan in plans} == {3, 5}
-    assert {plan.weather.name for plan in plans} == {TCP.name, HARSH.name}
+    assert {plan.link_quality.name for plan in plans} == {TCP.name, HARSH.name}
     assert (
         set().union(*(plan.faults for plan in plans))
         == ALL_FAULTS.keys() | UPGRADES.keys() | MEMBER_FAULTS.keys()
@@ -149,7 +149,7 @@ def test_a_plan_depends_on_its_seed() -> None:
 
 def test_settings_replace_random_values() -> None:
     plan = make_plan(5, profile="storm-harsh", nodes=5, seconds=3.0)
-    assert (plan.weather, plan.nodes, plan.seconds) == (HARSH, 5, 3.0)
+    assert (plan.link_quality, plan.nodes, plan.seconds) == (HARSH, 5, 3.0)
 
 
 @pytest.mark.parametrize("name", ["g2-no-sync", "g4", "g5-spin", "plant-keys", "plant-idle-clock"])

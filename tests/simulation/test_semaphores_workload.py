@@ -27,7 +27,7 @@ class Bench(test_timeline.Bench):
         return self.outcome(self.do(AcquireSemaphore(session, DOCK, units, 0, wait_ms)))
 
 
-def story(bench: Bench) -> None:
+def script(bench: Bench) -> None:
     """Acquire, wait, release, resize and delete, many of them in one entry."""
     bench.do(SetSemaphore(DOCK, 3))
     a, b, c = bench.open(), bench.open(), bench.open()
@@ -51,14 +51,14 @@ def story(bench: Bench) -> None:
 
 def test_a_valid_history_is_accepted() -> None:
     bench = Bench()
-    story(bench)
+    script(bench)
     assert bench.violations == []
 
 
 def test_too_many_units_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Semaphore, "fits", lambda self, units: self.held + units <= self.limit + 1)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "capacity" in bench.violations
 
 
@@ -66,14 +66,14 @@ def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A small request is granted before an earlier one."""
     monkeypatch.setattr(Semaphore, "rank", lambda *_: 0)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "no barging" in bench.violations
 
 
 def test_units_that_outlive_their_session_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Semaphores, "free", lambda *_: None)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "no orphaned grants" in bench.violations
 
 

@@ -42,9 +42,9 @@ def tasks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     """An ended session only stops being a worker."""
     free = Tasks.free
 
-    def forgetful(self: Tasks, session: Session, thing: Owned, token: int) -> None:
-        if not thing[2]:
-            free(self, session, thing, token)
+    def forgetful(self: Tasks, session: Session, target: Owned, token: int) -> None:
+        if not target[2]:
+            free(self, session, target, token)
 
     monkeypatch.setattr(Tasks, "free", forgetful)
 

@@ -30,7 +30,7 @@ class Bench(test_timeline.Bench):
         return self.outcome(self.do(ClaimTicket(session, LAB, **more)))
 
 
-def story(bench: Bench) -> None:
+def script(bench: Bench) -> None:
     """Issue, claim, release, take over and revoke tickets, many of them in one entry."""
     provider, a, b, c = bench.open(), bench.open(), bench.open(), bench.open()
     bench.do(IssueTicket(provider, LAB, "a", b"x"))
@@ -55,7 +55,7 @@ def story(bench: Bench) -> None:
 
 def test_a_valid_history_is_accepted() -> None:
     bench = Bench()
-    story(bench)
+    script(bench)
     assert bench.violations == []
 
 
@@ -77,7 +77,7 @@ def test_a_second_claimant_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_waiter_beside_a_free_ticket_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tickets, "settle", lambda *_: None)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "no stuck waiter" in bench.violations
 
 
@@ -85,14 +85,14 @@ def test_barging_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last claim is served first."""
     monkeypatch.setattr(Resource, "first_for", lambda self, _: (self.queue or [None])[-1])
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "no barging" in bench.violations
 
 
 def test_tickets_that_outlive_their_issuer_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tickets, "free", lambda *_: None)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "no orphaned grants" in bench.violations
 
 
@@ -104,7 +104,7 @@ def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(tickets, "_claimed", wrong)
     bench = Bench()
-    story(bench)
+    script(bench)
     assert "tickets" in bench.violations
 
 

@@ -252,8 +252,8 @@ def test_a_lost_holder_is_detected(bench: Bench) -> None:
     bench.do(AcquireLock(session, "orders"))
     machine = bench.timeline.machine
     token = machine.locks.view("orders", 0).holders[0].token
-    thing = ("lock", "orders", "")
-    machine.locks.free(machine.sessions.get(session), thing, token)
+    target = ("lock", "orders", "")
+    machine.locks.free(machine.sessions.get(session), target, token)
     bench.do(KeepAlive(session))
     assert bench.violations == ["locks"]
 

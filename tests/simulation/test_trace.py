@@ -18,19 +18,19 @@ def test_the_hash_depends_on_every_step_and_its_time() -> None:
 
 
 def test_keeping_lines_does_not_change_the_hash() -> None:
-    silent, told = Trace(), Trace(keep=True)
-    for trace in (silent, told):
-        trace.say(1_500_000, "n1", "starts")
+    silent, recorded = Trace(), Trace(keep=True)
+    for trace in (silent, recorded):
+        trace.log(1_500_000, "n1", "starts")
         trace.mark(1, b"x")
-    assert silent.hash == told.hash
+    assert silent.hash == recorded.hash
     assert silent.text() == ""
-    assert told.text() == "  1.500000  n1       starts"
+    assert recorded.text() == "  1.500000  n1       starts"
 
 
 def test_a_limited_trace_keeps_the_last_lines() -> None:
     trace = Trace(keep=True, tail_max=10)
     for number in range(100):
-        trace.say(number, "n1", f"line {number}")
+        trace.log(number, "n1", f"line {number}")
     lines = trace.text().splitlines()
     assert len(lines) == 10
     assert lines[-1].endswith("line 99")

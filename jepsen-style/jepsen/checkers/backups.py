@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen.checkers.reading import Violations, facts, tell
+from jepsen.checkers.reading import Violations, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -24,4 +24,6 @@ class Backups:
         for line in restored:
             if not line.value["found"]:
                 complaints.add(f"job {line.key} was acknowledged, but is not in the backup", line)
-        return complaints.verdict(f"{tell(len(restored), 'backup')} restored", seen=len(restored))
+        return complaints.verdict(
+            f"{counted(len(restored), 'backup')} restored", seen=len(restored)
+        )

@@ -15,7 +15,16 @@ from collections.abc import Sequence
 from itertools import chain
 
 from jepsen.checkers.locks import lock_holds
-from jepsen.checkers.reading import Call, Hold, Lives, Rates, Violations, calls, is_stale, tell
+from jepsen.checkers.reading import (
+    Call,
+    Hold,
+    Lifetimes,
+    Rates,
+    Violations,
+    calls,
+    counted,
+    is_stale,
+)
 from jepsen.checkers.semaphores import unit_holds
 from jepsen.checkers.tickets import ticket_holds
 from jepsen.history import Line
@@ -30,10 +39,12 @@ class Durability:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         held: dict[tuple[str, str], list[Hold]] = {}
-        holds = chain(lock_holds(made, lives), unit_holds(made, lives), ticket_holds(made, lives))
+        holds = chain(
+            lock_holds(made, lifetimes), unit_holds(made, lifetimes), ticket_holds(made, lifetimes)
+        )
         for hold in holds:
             if hold.is_sure:
                 held.setdefault((hold.what[0], hold.what[1]), []).append(hold)
@@ -47,12 +58,12 @@ class Durability:
                 if hold.covers(read):
                     seen += 1
                     _is_shown(hold, read, complaints)
-        seen += _sessions(made, lives, complaints)
-        seen += _tickets(made, lives, complaints)
+        seen += _sessions(made, lifetimes, complaints)
+        seen += _tickets(made, lifetimes, complaints)
         seen += _jobs(made, complaints)
         seen += _tasks(made, complaints)
         return complaints.verdict(
-            f"{tell(reads, 'read')}, {tell(seen, 'effect')} checked", str(rates)
+            f"{counted(reads, 'read')}, {counted(seen, 'effect')} checked", str(rates)
         )
 
 
@@ -78,27 +89,27 @@ def _is_shown(hold: Hold, read: Call, complaints: Violations) -> None:
         )
 
 
-def _sessions(made: Sequence[Call], lives: Lives, complaints: Violations) -> int:
+def _sessions(made: Sequence[Call], lifetimes: Lifetimes, complaints: Violations) -> int:
     """A live session is known."""
     seen = 0
     for read in made:
         if read.f != "session.read" or not (read.is_ok or read.code) or is_stale(read):
             continue
-        life = lives.by_session.get(read.key)
-        if life is None or life.opened.end_ns > read.start_ns:
+        lifetime = lifetimes.by_session.get(read.key)
+        if lifetime is None or lifetime.opened.end_ns > read.start_ns:
             continue
-        if read.end_ns < life.held_until_ns:
+        if read.end_ns < lifetime.held_until_ns:
             seen += 1
             if not read.is_ok:
                 complaints.add(
                     f"session {read.key} is alive, but a read returned {read.code}",
-                    life.opened,
+                    lifetime.opened,
                     read,
                 )
     return seen
 
 
-def _tickets(made: Sequence[Call], lives: Lives, complaints: Violations) -> int:
+def _tickets(made: Sequence[Call], lifetimes: Lifetimes, complaints: Violations) -> int:
     """An issued ticket is listed until it is revoked, or until the session of its issuer may have
     ended.
     """
@@ -122,7 +133,7 @@ def _tickets(made: Sequence[Call], lives: Lives, complaints: Violations) -> int:
             if not surely or any(c.f == "ticket.revoke" for c in before):
                 continue
             # The session that issued the ticket owns it, and the ticket ends with the session.
-            ends = [lives.held_until_ns(c.session) for c in before]
+            ends = [lifetimes.held_until_ns(c.session) for c in before]
             if min(ends) < read.end_ns:
                 continue
             seen += 1

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from jepsen.checkers.reading import Call, Violations, attempts, tell
+from jepsen.checkers.reading import Call, Violations, attempts, counted
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
@@ -49,26 +49,26 @@ class ExactlyOnce:
                     complaints.add(
                         f"request {id} was refused as a different request", some[0], call
                     )
-            said = [call for call in answered if call.code != "idempotency_key_reused"]
-            done = [call for call in said if not call.changed_nothing]
+            responses = [call for call in answered if call.code != "idempotency_key_reused"]
+            done = [call for call in responses if not call.changed_nothing]
             if not done:
                 continue
             first = min(done, key=lambda call: call.end_ns)
-            ended = [call for call in said if call.code == "grant_ended"]
+            ended = [call for call in responses if call.code == "grant_ended"]
             for call in ended:
-                said.remove(call)
+                responses.remove(call)
                 if later := [one for one in done if one.start_ns > call.end_ns]:
                     complaints.add(f"request {id} got a grant that had ended", call, later[0])
-            for other in said:
+            for other in responses:
                 is_earlier = other.changed_nothing and other.start_ns < first.end_ns
                 if not is_earlier and _answer(other) != _answer(first):
                     complaints.add(f"request {id} had two different responses", first, other)
         if not compared and len(requests) > 0:
             return undecided(
-                self.name, f"none of {tell(len(requests), 'request')} had two responses"
+                self.name, f"none of {counted(len(requests), 'request')} had two responses"
             )
         return complaints.verdict(
-            f"{tell(len(repeated), 'request')} of {len(requests)} repeated, {compared} responses "
+            f"{counted(len(repeated), 'request')} of {len(requests)} repeated, {compared} responses "
             "compared with the first"
         )
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from jepsen.checkers.reading import Call, Violations, calls, tell
+from jepsen.checkers.reading import Call, Violations, calls, counted
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, accept, undecided
 
@@ -60,7 +60,7 @@ class FencedStore:
             else:
                 newest[write.key] = write
         return complaints.verdict(
-            f"{tell(len(writes), 'write')} to {tell(len(newest), 'item')}, {refused} refused",
+            f"{counted(len(writes), 'write')} to {counted(len(newest), 'item')}, {refused} refused",
             seen=len(writes),
         )
 
@@ -80,15 +80,16 @@ class UnfencedStore:
     def check(self, lines: Sequence[Line]) -> Verdict:
         writes, _ = _writes(lines, self._prefix)
         lost = list(_lost(writes))
-        told = f"{len(lost)} of {tell(len(writes), 'write')} lost an update"
+        summary = f"{len(lost)} of {counted(len(writes), 'write')} lost an update"
         if not lost:
             return undecided(
-                self.name, f"{told}: without a lost update, the load proves nothing about fencing"
+                self.name,
+                f"{summary}: without a lost update, the load proves nothing about fencing",
             )
         earlier, later = lost[0]
         return accept(
             self.name,
-            told,
+            summary,
             f"for example lines {[line.index for line in (*earlier.lines, *later.lines)]}"
             if earlier is not None
             else f"for example line {later.start}",

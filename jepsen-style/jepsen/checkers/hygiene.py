@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen.checkers.reading import Violations, facts, tell
+from jepsen.checkers.reading import Violations, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
@@ -36,7 +36,7 @@ class Hygiene:
                 watched.update(map(str, line.value["nodes"]))
             else:
                 complaints.add(f"{line.key} {WORDS[line.f]}", line)
-        verdict = complaints.verdict(f"{tell(len(watched), 'node')} watched")
+        verdict = complaints.verdict(f"{counted(len(watched), 'node')} watched")
         if verdict.valid and not watched:
             return undecided(self.name, "the nodes were not monitored")
         return verdict

@@ -28,7 +28,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jepsen.checkers.reading import Call, Hold, Lives, Rates, Violations, calls, overlaps, tell
+from jepsen.checkers.reading import (
+    Call,
+    Hold,
+    Lifetimes,
+    Rates,
+    Violations,
+    calls,
+    counted,
+    overlaps,
+)
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -53,7 +62,7 @@ class JobHistory:
     reserves: list[tuple[Call, int]] = field(default_factory=list)
     actions: list[Call] = field(default_factory=list)
 
-    def acts(self, f: str) -> list[Call]:
+    def calls_of(self, f: str) -> list[Call]:
         """Return its operations `f` that took effect or may have."""
         return [call for call in self.actions if call.f == f and call.may_have_happened]
 
@@ -66,15 +75,15 @@ class Jobs:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
-        jobs = told_of(made, complaints)
+        jobs = histories_of(made, complaints)
         kicks = [c for c in made if c.f == "job.kick_tube" and c.may_have_happened]
-        for told in jobs.values():
-            _ended_once(told, complaints)
-            _early(told, kicks, rates, complaints)
-            _stale(told, complaints)
-        for one, other in overlaps(job_holds(jobs.values(), lives, rates)):
+        for history in jobs.values():
+            _ended_once(history, complaints)
+            _early(history, kicks, rates, complaints)
+            _stale(history, complaints)
+        for one, other in overlaps(job_holds(jobs.values(), lifetimes, rates)):
             complaints.add(
                 (
                     f"job {one.what[1]} is reserved with token {one.token} and with token "
@@ -83,29 +92,29 @@ class Jobs:
                 one.call,
                 other.call,
             )
-        _cancelled_while_held(jobs, lives, rates, complaints)
+        _cancelled_while_held(jobs, lifetimes, rates, complaints)
         _lost(jobs, made, complaints)
-        puts = sum(told.put is not None for told in jobs.values())
-        reserves = sum(len(told.reserves) for told in jobs.values())
+        puts = sum(history.put is not None for history in jobs.values())
+        reserves = sum(len(history.reserves) for history in jobs.values())
         return complaints.verdict(
-            f"{tell(puts, 'acknowledged put')}, {tell(reserves, 'reservation')} of "
-            f"{tell(len(jobs), 'job')}",
+            f"{counted(puts, 'acknowledged put')}, {counted(reserves, 'reservation')} of "
+            f"{counted(len(jobs), 'job')}",
             str(rates),
             seen=puts,
         )
 
 
-def told_of(made: Sequence[Call], complaints: Violations) -> dict[int, JobHistory]:
+def histories_of(made: Sequence[Call], complaints: Violations) -> dict[int, JobHistory]:
     """Return the jobs by id. Report bodies that were never put, or that occur in two jobs."""
     jobs: dict[int, JobHistory] = {}
     puts: dict[tuple[str, str], Call] = {}
     ids: dict[tuple[str, str], tuple[int, Call]] = {}
 
     def meet(job: int, tube: str, body: Any, call: Call) -> JobHistory:
-        told = jobs.setdefault(job, JobHistory(job))
+        history = jobs.setdefault(job, JobHistory(job))
         if body is None:
-            return told
-        told.body = body
+            return history
+        history.body = body
         place = (tube, str(body))
         put = puts.get(place)
         if put is None or put.start_ns > call.end_ns:
@@ -115,7 +124,7 @@ def told_of(made: Sequence[Call], complaints: Violations) -> dict[int, JobHistor
             complaints.add(
                 f"one put of {body!r} has made two jobs, {other} and {job}", put, first, call
             )
-        return told
+        return history
 
     for call in made:
         if call.f == "job.put" and call.may_have_happened:
@@ -125,8 +134,8 @@ def told_of(made: Sequence[Call], complaints: Violations) -> dict[int, JobHistor
             meet(int(call.answer["job"]), call.key, call.value.get("body"), call).put = call
         elif call.f == "job.reserve" and call.is_ok:
             for job in call.answer.get("jobs", ()):
-                told = meet(int(job["job"]), call.key, job.get("body"), call)
-                told.reserves.append((call, int(job["token"])))
+                history = meet(int(job["job"]), call.key, job.get("body"), call)
+                history.reserves.append((call, int(job["token"])))
         elif call.f == "job.list" and call.is_ok:
             for job in call.answer.get("jobs", ()):
                 meet(int(job["job"]), call.key, job.get("body"), call)
@@ -144,87 +153,89 @@ def _is_end(call: Call) -> bool:
     return call.f == "job.delete" and call.is_ok
 
 
-def _ended_once(told: JobHistory, complaints: Violations) -> None:
+def _ended_once(history: JobHistory, complaints: Violations) -> None:
     """A job ends at most once, and is not reserved afterwards."""
-    ends = [call for call in told.actions if _is_end(call)]
+    ends = [call for call in history.actions if _is_end(call)]
     if len(ends) > 1:
-        complaints.add(f"job {told.job} was ended twice", *ends[:2])
+        complaints.add(f"job {history.job} was ended twice", *ends[:2])
     for end in ends:
-        for reserve, token in told.reserves:
+        for reserve, token in history.reserves:
             if reserve.start_ns > end.end_ns:
                 complaints.add(
-                    f"job {told.job} was reserved with token {token} after its end", end, reserve
+                    f"job {history.job} was reserved with token {token} after its end", end, reserve
                 )
-        for call in told.actions:
+        for call in history.actions:
             if call.f == "job.read" and call.is_ok and call.start_ns > end.end_ns:
-                complaints.add(f"job {told.job} exists after its end", end, call)
+                complaints.add(f"job {history.job} exists after its end", end, call)
 
 
-def _early(told: JobHistory, kicks: Sequence[Call], rates: Rates, complaints: Violations) -> None:
+def _early(
+    history: JobHistory, kicks: Sequence[Call], rates: Rates, complaints: Violations
+) -> None:
     """A job is not reserved before its delay is over, unless it was kicked."""
-    delays = [call for call in told.acts("job.release") if call.is_ok]
-    delays += [told.put] if told.put is not None else []
-    kicked = [*told.acts("job.kick"), *kicks]
+    delays = [call for call in history.calls_of("job.release") if call.is_ok]
+    delays += [history.put] if history.put is not None else []
+    kicked = [*history.calls_of("job.kick"), *kicks]
     for delayed in delays:
         delay_ms = int(delayed.value.get("delay_ms") or 0)
         token = int(delayed.value.get("token") or 0)
         due_ns = delayed.start_ns + rates.surely_ns(delay_ms)
-        for reserve, newer in told.reserves:
+        for reserve, newer in history.reserves:
             if newer <= token or reserve.end_ns >= due_ns:
                 continue
             if any(k.end_ns > delayed.start_ns and k.start_ns < reserve.end_ns for k in kicked):
                 continue
             complaints.add(
-                f"job {told.job} was reserved {(due_ns - reserve.end_ns) // 1_000_000} ms before "
+                f"job {history.job} was reserved {(due_ns - reserve.end_ns) // 1_000_000} ms before "
                 f"its delay of {delay_ms} ms was over",
                 delayed,
                 reserve,
             )
 
 
-def _stale(told: JobHistory, complaints: Violations) -> None:
+def _stale(history: JobHistory, complaints: Violations) -> None:
     """The token of an earlier reservation is refused."""
-    for call in told.actions:
+    for call in history.actions:
         if call.f not in ENDS | {"job.touch"} or not call.is_ok:
             continue
         token = int(call.value.get("token") or 0)
-        for reserve, newer in told.reserves:
+        for reserve, newer in history.reserves:
             if newer > token and reserve.end_ns < call.start_ns:
                 complaints.add(
-                    f"{call.f} of job {told.job} was accepted with token {token}, although it had "
+                    f"{call.f} of job {history.job} was accepted with token {token}, although it had "
                     f"been reserved with token {newer}",
                     reserve,
                     call,
                 )
 
 
-def job_holds(jobs: Iterable[JobHistory], lives: Lives, rates: Rates) -> Iterator[Hold]:
+def job_holds(jobs: Iterable[JobHistory], lifetimes: Lifetimes, rates: Rates) -> Iterator[Hold]:
     """Return the reservations, from their responses until they may have ended."""
-    for told in jobs:
-        put = told.put
-        for reserve, token in told.reserves:
+    for history in jobs:
+        put = history.put
+        for reserve, token in history.reserves:
             ttr_ms = TTR_MS if put is None else int(put.value.get("ttr_ms") or TTR_MS)
             for job in reserve.answer["jobs"]:
-                if job["job"] == told.job:
+                if job["job"] == history.job:
                     ttr_ms = int(job.get("ttr_ms") or ttr_ms)
             until_ns = reserve.start_ns + rates.surely_ns(ttr_ms)
-            for call in told.actions:
+            for call in history.actions:
                 if call.value.get("token") == token and call.f == "job.touch" and call.is_ok:
                     until_ns = max(until_ns, call.start_ns + rates.surely_ns(ttr_ms))
-            for call in told.actions:
+            for call in history.actions:
                 if call.value.get("token") == token and call.f in ENDS:
                     until_ns = min(until_ns, call.start_ns)
             if reserve.session:
-                until_ns = min(until_ns, lives.held_until_ns(reserve.session))
-            what = ("job", str(told.job))
+                until_ns = min(until_ns, lifetimes.held_until_ns(reserve.session))
+            what = ("job", str(history.job))
             yield Hold(what, reserve.session, token, reserve, reserve.end_ns, until_ns)
 
 
 def _cancelled_while_held(
-    jobs: Mapping[int, JobHistory], lives: Lives, rates: Rates, complaints: Violations
+    jobs: Mapping[int, JobHistory], lifetimes: Lifetimes, rates: Rates, complaints: Violations
 ) -> None:
     """A reserved job cannot be cancelled."""
-    for hold in job_holds(jobs.values(), lives, rates):
+    for hold in job_holds(jobs.values(), lifetimes, rates):
         for call in jobs[int(hold.what[1])].actions:
             if call.f == "job.cancel" and _is_end(call) and hold.covers(call):
                 complaints.add(
@@ -243,8 +254,8 @@ def _lost(jobs: Mapping[int, JobHistory], made: Sequence[Call], complaints: Viol
     for call in made:
         if call.f == "job.list" and call.is_ok:
             lists[call.key] = call
-    for told in jobs.values():
-        put = told.put
+    for history in jobs.values():
+        put = history.put
         if put is None or put.key not in lists:
             continue
         last = lists[put.key]
@@ -254,9 +265,9 @@ def _lost(jobs: Mapping[int, JobHistory], made: Sequence[Call], complaints: Viol
             call.f in {"job.delete", "job.cancel"}
             and call.may_have_happened
             and (call.is_open or _is_end(call))
-            for call in told.actions
+            for call in history.actions
         ):
             continue
         listed = {int(job["job"]) for job in last.answer.get("jobs", ())}
-        if told.job not in listed:
-            complaints.add(f"job {told.job} of {put.key!r} is lost: {told.body!r}", put, last)
+        if history.job not in listed:
+            complaints.add(f"job {history.job} of {put.key!r} is lost: {history.body!r}", put, last)

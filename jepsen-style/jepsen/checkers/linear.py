@@ -17,7 +17,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from jepsen import models
-from jepsen.checkers.reading import Call, Lives, Rates, calls, is_stale
+from jepsen.checkers.reading import Call, Lifetimes, Rates, calls, is_stale
 from jepsen.history import Line, Operation, Type
 from jepsen.linearizable import judge
 from jepsen.verdicts import Verdict
@@ -180,7 +180,7 @@ def _add_ends(
     lines: Sequence[Line],
 ) -> None:
     """Add the ends of sessions for every object that they may hold."""
-    lives = Lives(lines, made, Rates.of(lines))
+    lifetimes = Lifetimes(lines, made, Rates.of(lines))
     times = [line.time_ns for line in lines]
     closes: dict[str, list[Call]] = {}
     for call in made:
@@ -188,19 +188,19 @@ def _add_ends(
             closes.setdefault(call.key, []).append(call)
     for key, operations in keys.items():
         for at, operation in enumerate(operations):
-            life = lives.by_session.get(str(operation.value.get("session")))
-            if operation.is_open and life is not None and life.ended is not None:
+            lifetime = lifetimes.by_session.get(str(operation.value.get("session")))
+            if operation.is_open and lifetime is not None and lifetime.ended is not None:
                 # No operation of a session takes effect after its end.
-                operations[at] = replace(operation, end=life.ended.index)
+                operations[at] = replace(operation, end=lifetime.ended.index)
         for session in sorted(sessions.get(key, ())):
-            life = lives.by_session.get(session)
-            until_ns = 0 if life is None else life.sure_until_ns
+            lifetime = lifetimes.by_session.get(session)
+            until_ns = 0 if lifetime is None else lifetime.sure_until_ns
             closings = closes.get(session, ())
             # A session ends once: by a request to close it, or by its TTL.
             start = min([bisect_left(times, until_ns), *(call.start for call in closings)])
             ends = [call.end for call in closings if call.end is not None]
-            if life is not None and life.ended is not None:
-                ends.append(life.ended.index)
+            if lifetime is not None and lifetime.ended is not None:
+                ends.append(lifetime.ended.index)
             if start < len(lines):
                 operations.append(_end(session, start, min(ends, default=None)))
 

@@ -24,11 +24,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from jepsen.checkers.reading import Call, Hold, Lives, Rates, Violations, calls, overlaps, tell
+from jepsen.checkers.reading import (
+    Call,
+    Hold,
+    Lifetimes,
+    Rates,
+    Violations,
+    calls,
+    counted,
+    overlaps,
+)
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
-TOLD = frozenset({"semaphore.acquire", "ticket.claim", "fifo.wait", "job.reserve", "task.work"})
+GRANTING = frozenset({"semaphore.acquire", "ticket.claim", "fifo.wait", "job.reserve", "task.work"})
 """Other operations whose responses contain tokens."""
 
 
@@ -40,31 +49,31 @@ class MutualExclusion:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
-        holds = list(lock_holds(made, lives))
+        holds = list(lock_holds(made, lifetimes))
         for one, other in overlaps(holds):
             complaints.add(
                 f"{one.what[1]!r} is held by {one.session} with token {one.token} and by "
                 f"{other.session} with token {other.token}",
                 one.call,
                 other.call,
-                _last_sure(one, lives),
-                _last_sure(other, lives),
+                _last_sure(one, lifetimes),
+                _last_sure(other, lifetimes),
             )
         sure = sum(hold.is_sure for hold in holds)
         keys = len({hold.what for hold in holds})
-        summary = f"{tell(len(holds), 'grant')} of {tell(keys, 'lock')}, {sure} certain"
+        summary = f"{counted(len(holds), 'grant')} of {counted(keys, 'lock')}, {sure} certain"
         return complaints.verdict(summary, str(rates), seen=len(holds))
 
 
-def _last_sure(hold: Hold, lives: Lives) -> Call | None:
+def _last_sure(hold: Hold, lifetimes: Lifetimes) -> Call | None:
     """Return the last renewal that proves that the lock was held."""
-    life = lives.by_session.get(hold.session)
-    return None if life is None else max(life.renewals, key=lambda call: call.start_ns)
+    lifetime = lifetimes.by_session.get(hold.session)
+    return None if lifetime is None else max(lifetime.renewals, key=lambda call: call.start_ns)
 
 
-def lock_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
+def lock_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
     """Return every acknowledged grant of a lock once."""
     given: dict[tuple[str, str, int], int] = {}
     alone: dict[tuple[str, str], list[Call]] = {}
@@ -83,8 +92,8 @@ def lock_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
                 continue
             seen.add(place)
             until_ns = min(
-                given.get(place, lives.held_until_ns(call.session)),
-                lives.held_until_ns(call.session),
+                given.get(place, lifetimes.held_until_ns(call.session)),
+                lifetimes.held_until_ns(call.session),
             )
             if mode == "shared":
                 # Acquiring the same lock exclusively replaces the token.
@@ -175,9 +184,9 @@ class Tokens:
                     earlier.call,
                     later.call,
                 )
-        things = len(scopes) - 1
+        count = len(scopes) - 1
         return complaints.verdict(
-            f"{tell(len(all_given), 'token')} for {tell(things, 'object')}",
+            f"{counted(len(all_given), 'token')} for {counted(count, 'object')}",
             seen=len(all_given),
         )
 
@@ -186,14 +195,14 @@ def _falling(some: list[Given]) -> Iterator[tuple[Given, Given]]:
     """Return pairs in which the second was requested after the response to the first, but is not
     larger.
     """
-    told = sorted(some, key=lambda given: given.call.end_ns)
+    by_end = sorted(some, key=lambda given: given.call.end_ns)
     at = 0
     newest: Given | None = None
     owners: dict[tuple[str, ...], set[int]] = {}
     for given in sorted(some, key=lambda given: given.call.start_ns):
-        while at < len(told) and told[at].call.end_ns < given.call.start_ns:
-            if newest is None or told[at].token > newest.token:
-                newest = told[at]
+        while at < len(by_end) and by_end[at].call.end_ns < given.call.start_ns:
+            if newest is None or by_end[at].token > newest.token:
+                newest = by_end[at]
             at += 1
         known = owners.setdefault(given.owner, set())
         is_known = given.token in known
@@ -205,20 +214,20 @@ def _falling(some: list[Given]) -> Iterator[tuple[Given, Given]]:
 
 
 def _tokens(made: Sequence[Call]) -> Iterator[Given]:
-    vague: set[tuple[str, ...]] = set()
+    indefinite: set[tuple[str, ...]] = set()
     for call in made:
         session = call.session
         if call.is_open:
             # A session that may already hold the lock gets its old token.
-            vague.update(("lock", name, session) for name, _ in _wanted(call))
+            indefinite.update(("lock", name, session) for name, _ in _wanted(call))
             if call.f == "ticket.claim":
-                vague.add(("ticket", call.key, session))
+                indefinite.add(("ticket", call.key, session))
         if not call.is_ok:
             continue
         for name, token, _ in grants(call):
             owner: tuple[str, ...] = ("lock", name, session)
-            yield Given(("lock", name), owner, token, call, owner not in vague)
-        if call.f not in TOLD:
+            yield Given(("lock", name), owner, token, call, owner not in indefinite)
+        if call.f not in GRANTING:
             continue
         token = int(call.answer.get("token") or 0)
         ticket = str(call.answer.get("ticket") or call.value.get("ticket"))
@@ -226,7 +235,7 @@ def _tokens(made: Sequence[Call]) -> Iterator[Given]:
             owner = ("semaphore", call.key, session)
             yield Given(("semaphore", call.key), owner, token, call, is_fresh=True)
         elif call.f == "ticket.claim" and token:
-            is_fresh = ("ticket", call.key, session) not in vague
+            is_fresh = ("ticket", call.key, session) not in indefinite
             owner = ("ticket", call.key, ticket, session)
             yield Given(("ticket", call.key, ticket), owner, token, call, is_fresh)
         elif call.f == "fifo.wait" and token:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen.checkers.reading import Violations, facts, tell
+from jepsen.checkers.reading import Violations, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -39,7 +39,7 @@ class OneCluster:
                 first[id], may_be_new = line, False
         refused = len(facts(lines, "init.refused"))
         return complaints.verdict(
-            f"{tell(len(first), 'cluster')}; init was refused {tell(refused, 'time')}"
+            f"{counted(len(first), 'cluster')}; init was refused {counted(refused, 'time')}"
         )
 
 
@@ -62,4 +62,4 @@ class Elections:
                     elected += 1
                 elif not faults_open and calm_since_ns <= int(line.value["since_ns"]):
                     complaints.add(f"the majority with {line.key} elected no leader", line)
-        return complaints.verdict(f"{tell(elected, 'leader')} elected by a bare majority")
+        return complaints.verdict(f"{counted(elected, 'leader')} elected by a bare majority")

@@ -26,7 +26,16 @@ import math
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 
-from jepsen.checkers.reading import Call, Hold, Rates, Violations, calls, is_stale, overlaps, tell
+from jepsen.checkers.reading import (
+    Call,
+    Hold,
+    Rates,
+    Violations,
+    calls,
+    counted,
+    is_stale,
+    overlaps,
+)
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -56,7 +65,7 @@ class Turns:
                     other.call,
                 )
         return complaints.verdict(
-            f"{tell(turns, 'turn')} of {tell(len(fifos), 'fifo')}", str(rates), seen=turns
+            f"{counted(turns, 'turn')} of {counted(len(fifos), 'fifo')}", str(rates), seen=turns
         )
 
 
@@ -97,11 +106,11 @@ def _positions(fifo: str, some: Sequence[Call], complaints: Violations) -> None:
         position = call.answer.get("position")
         if ticket and position is not None and (call.is_ok or call.code == "not_your_turn"):
             seen.setdefault(str(ticket), []).append(call)
-    for ticket, looks in seen.items():
-        by_end = sorted(looks, key=lambda call: call.end_ns)
+    for ticket, reads in seen.items():
+        by_end = sorted(reads, key=lambda call: call.end_ns)
         at = 0
         least: Call | None = None
-        for call in looks:
+        for call in reads:
             while at < len(by_end) and by_end[at].end_ns < call.start_ns:
                 if least is None or by_end[at].answer["position"] < least.answer["position"]:
                     least = by_end[at]
@@ -153,7 +162,7 @@ class Waiters:
         for call in made:
             for name in _asks(call):
                 asked.setdefault((call.f.partition(".")[0], name), []).append(call)
-        queues = {thing: _Queue(thing[1], about) for thing, about in asked.items()}
+        queues = {target: _Queue(target[1], about) for target, about in asked.items()}
         behind = seen = 0
         for read in made:
             room = read.f.partition(".")[0]
@@ -183,7 +192,7 @@ class Waiters:
                             other,
                         )
         return complaints.verdict(
-            f"{tell(seen, 'waiter')} seen in queues, {tell(behind, 'later request')}"
+            f"{counted(seen, 'waiter')} seen in queues, {counted(behind, 'later request')}"
         )
 
 

@@ -23,9 +23,9 @@ from jepsen.checkers.reading import (
     Call,
     Violations,
     attempts,
+    counted,
     facts,
     is_stale,
-    tell,
 )
 from jepsen.history import Line, Type
 from jepsen.verdicts import Verdict, undecided
@@ -59,7 +59,7 @@ class Progress:
         queues = _queues(made, complaints)
         healed = facts(lines, "heal")
         if not healed:
-            verdict = complaints.verdict(f"{tell(len(made), 'request')}")
+            verdict = complaints.verdict(f"{counted(len(made), 'request')}")
             if verdict.valid:
                 return undecided(
                     self.name, "the history has no `heal`, so progress cannot be checked"
@@ -67,8 +67,8 @@ class Progress:
             return verdict
         keys, slowest_ms, allowed_ms = self._recovered(made, healed[-1], complaints)
         return complaints.verdict(
-            f"{tell(keys, 'key')} had a response within {slowest_ms} ms after healing "
-            f"({allowed_ms} ms allowed); {tell(len(made), 'request')}, {tell(queues, 'queue')} "
+            f"{counted(keys, 'key')} had a response within {slowest_ms} ms after healing "
+            f"({allowed_ms} ms allowed); {counted(len(made), 'request')}, {counted(queues, 'queue')} "
             "checked"
         )
 
@@ -130,14 +130,14 @@ def _queues(made: Sequence[Call], complaints: Violations) -> int:
         if call.f == "lock.acquire_many"
         for lock in call.value.get("locks", ())
     }
-    looked = 0
+    checked = 0
     for call in made:
         if not call.is_ok or is_stale(call):
             continue
         if call.f not in {"lock.read", "semaphore.read"}:
             continue
         waiters = call.answer.get("waiters") or []
-        looked += bool(waiters)
+        checked += bool(waiters)
         if call.f == "lock.read" and waiters and not call.answer.get("holders"):
             if call.key not in several:
                 complaints.add(f"lock {call.key!r} is free, but a request is waiting", call)
@@ -149,4 +149,4 @@ def _queues(made: Sequence[Call], complaints: Violations) -> int:
                     f"waiter needs {units}",
                     call,
                 )
-    return looked
+    return checked

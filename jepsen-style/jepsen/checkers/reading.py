@@ -241,13 +241,13 @@ def _is_rate(value: Mapping[str, Any]) -> bool:
 
 
 @dataclass(slots=True)
-class Life:
+class Lifetime:
     """The known lifetime of a session.
 
     Attributes:
         opened: the call that opened it.
         renewals: acknowledged renewals, including the opening.
-        vague: renewals without a response.
+        indefinite: renewals without a response.
         close_ns: time when the first request to close it was sent; FOR_EVER_NS if there is none.
         sure_until_ns: until then it was certainly alive, unless it was closed.
         ended: the first line that reports its end, and the time of that line.
@@ -257,7 +257,7 @@ class Life:
     ttl_ms: int
     opened: Call
     renewals: list[Call] = field(default_factory=list)
-    vague: list[Call] = field(default_factory=list)
+    indefinite: list[Call] = field(default_factory=list)
     close_ns: int = FOR_EVER_NS
     sure_until_ns: int = 0
     ended: Line | None = None
@@ -269,22 +269,25 @@ class Life:
         return min(self.sure_until_ns, self.close_ns)
 
 
-class Lives:
+class Lifetimes:
     """All sessions whose opening is in the history."""
 
     def __init__(self, lines: Sequence[Line], made: Sequence[Call], rates: Rates) -> None:
-        self.by_session: dict[str, Life] = {}
+        self.by_session: dict[str, Lifetime] = {}
         for call in made:
             if call.f == "session.open" and call.is_ok and call.answer.get("session"):
                 session = str(call.answer["session"])
                 ttl_ms = int(call.answer.get("ttl_ms") or call.value.get("ttl_ms") or 0)
-                self.by_session.setdefault(session, Life(session, ttl_ms, call, [call]))
+                self.by_session.setdefault(session, Lifetime(session, ttl_ms, call, [call]))
         for call in made:
             for session in _renewed(call):
-                if (life := self.by_session.get(session)) is not None:
-                    (life.vague if call.is_open else life.renewals).append(call)
-            if call.f == "session.close" and (life := self.by_session.get(call.key)) is not None:
-                life.close_ns = min(life.close_ns, call.start_ns)
+                if (lifetime := self.by_session.get(session)) is not None:
+                    (lifetime.indefinite if call.is_open else lifetime.renewals).append(call)
+            if (
+                call.f == "session.close"
+                and (lifetime := self.by_session.get(call.key)) is not None
+            ):
+                lifetime.close_ns = min(lifetime.close_ns, call.start_ns)
             for session in _gone(call):
                 if call.end is not None:
                     self._saw_end(session, lines[call.end], call.lines)
@@ -294,20 +297,20 @@ class Lives:
             value = line.value if isinstance(line.value, dict) else {}
             if value.get("kind") == "session" and value.get("what") in {"expired", "closed"}:
                 self._saw_end(str(value.get("name")), line, (line,))
-        for life in self.by_session.values():
-            life.sure_until_ns = max(
-                call.start_ns + rates.surely_ns(life.ttl_ms) for call in life.renewals
+        for lifetime in self.by_session.values():
+            lifetime.sure_until_ns = max(
+                call.start_ns + rates.surely_ns(lifetime.ttl_ms) for call in lifetime.renewals
             )
 
     def _saw_end(self, session: str, line: Line, shown: tuple[Line, ...]) -> None:
-        life = self.by_session.get(session)
-        if life is not None and (life.ended is None or line.index < life.ended.index):
-            life.ended, life.ended_lines = line, shown
+        lifetime = self.by_session.get(session)
+        if lifetime is not None and (lifetime.ended is None or line.index < lifetime.ended.index):
+            lifetime.ended, lifetime.ended_lines = line, shown
 
     def held_until_ns(self, session: str) -> int:
-        """See `Life`; 0 for an unknown session."""
-        life = self.by_session.get(session)
-        return 0 if life is None else life.held_until_ns
+        """See `Lifetime`; 0 for an unknown session."""
+        lifetime = self.by_session.get(session)
+        return 0 if lifetime is None else lifetime.held_until_ns
 
 
 def _renewed(call: Call) -> Iterable[str]:
@@ -363,11 +366,11 @@ class Hold:
 
 def overlaps(holds: Iterable[Hold]) -> Iterator[tuple[Hold, Hold]]:
     """Return pairs of different grants of one object that were certainly held at the same time."""
-    by_thing: dict[tuple[str, ...], list[Hold]] = {}
+    by_target: dict[tuple[str, ...], list[Hold]] = {}
     for hold in holds:
         if hold.is_sure:
-            by_thing.setdefault(hold.what, []).append(hold)
-    for some in by_thing.values():
+            by_target.setdefault(hold.what, []).append(hold)
+    for some in by_target.values():
         some.sort(key=lambda hold: hold.from_ns)
         active: list[Hold] = []
         for hold in some:
@@ -418,6 +421,6 @@ class Violations:
         return reject(self._check, f"{text} ({summary})", lines, *notes, *more)
 
 
-def tell(count: int, noun: str) -> str:
+def counted(count: int, noun: str) -> str:
     """Return a number with its noun."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen.checkers.reading import Violations, facts, tell
+from jepsen.checkers.reading import Violations, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
@@ -43,6 +43,6 @@ class Replicas:
         if not compared:
             return undecided(self.name, "no position was reported by two nodes")
         return complaints.verdict(
-            f"{tell(compared, 'position')} of {len(by_index)} reported by several nodes; "
-            f"{tell(len(last), 'node')} at the end"
+            f"{counted(compared, 'position')} of {len(by_index)} reported by several nodes; "
+            f"{counted(len(last), 'node')} at the end"
         )

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from jepsen.checkers.reading import Call, Rates, Violations, calls, is_stale, tell
+from jepsen.checkers.reading import Call, Rates, Violations, calls, counted, is_stale
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -45,7 +45,7 @@ class Places:
             _counts(room, some, complaints)
             _window(room, some, complaints, rates)
         return complaints.verdict(
-            f"{tell(joins, 'place')} in {tell(len(rooms), 'room')}", str(rates), seen=joins
+            f"{counted(joins, 'place')} in {counted(len(rooms), 'room')}", str(rates), seen=joins
         )
 
 

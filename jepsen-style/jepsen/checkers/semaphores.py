@@ -15,7 +15,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from jepsen.checkers.reading import Call, Hold, Lives, Rates, Violations, calls, is_stale, tell
+from jepsen.checkers.reading import (
+    Call,
+    Hold,
+    Lifetimes,
+    Rates,
+    Violations,
+    calls,
+    counted,
+    is_stale,
+)
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -28,15 +37,15 @@ class Capacity:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         limits = Limits(made)
-        holds = list(unit_holds(made, lives))
+        holds = list(unit_holds(made, lifetimes))
         by_name: dict[str, list[Hold]] = {}
         for hold in holds:
             if hold.is_sure:
                 by_name.setdefault(hold.what[1], []).append(hold)
-        judged = 0
+        checked = 0
         for name, some in by_name.items():
             some.sort(key=lambda hold: hold.from_ns)
             active: list[Hold] = []
@@ -46,7 +55,7 @@ class Capacity:
                 out = sum(other.units for other in active)
                 since_ns = min(other.call.start_ns for other in active)
                 most = limits.most(name, since_ns, hold.from_ns)
-                judged += most is not None
+                checked += most is not None
                 if most is not None and out > most:
                     complaints.add(
                         f"{out} units of {name!r} are held, but its limit is {most}",
@@ -58,10 +67,10 @@ class Capacity:
                 reads += 1
                 _balance(call, limits, complaints)
         return complaints.verdict(
-            f"{tell(len(holds), 'grant')} of {tell(len(limits.sets), 'semaphore')}, "
-            f"{tell(reads, 'read')}",
+            f"{counted(len(holds), 'grant')} of {counted(len(limits.sets), 'semaphore')}, "
+            f"{counted(reads, 'read')}",
             str(rates),
-            seen=judged,
+            seen=checked,
         )
 
 
@@ -116,7 +125,7 @@ class Limits:
         return max(self.possible(name, from_ns, until_ns), default=None)
 
 
-def unit_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
+def unit_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
     """Return every acknowledged grant of units."""
     given: dict[tuple[str, int], int] = {}
     for call in made:
@@ -126,7 +135,7 @@ def unit_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
     for call in made:
         if call.f == "semaphore.acquire" and call.is_ok:
             token = int(call.answer["token"])
-            until_ns = lives.held_until_ns(call.session)
+            until_ns = lifetimes.held_until_ns(call.session)
             until_ns = min(until_ns, given.get((call.key, token), until_ns))
             units = int(call.answer.get("units") or call.value.get("units") or 1)
             what = ("semaphore", call.key)

@@ -27,14 +27,14 @@ from typing import Final
 from jepsen.checkers.reading import (
     MS,
     Call,
-    Life,
-    Lives,
+    Lifetime,
+    Lifetimes,
     Rates,
     Violations,
     calls,
+    counted,
     facts,
     is_stale,
-    tell,
 )
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
@@ -61,28 +61,28 @@ class Sessions:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         ended = 0
-        for life in lives.by_session.values():
-            ended += life.ended is not None
-            _early(life, rates, complaints)
-        looks = _shown(made, lives, complaints)
-        judged = self._late(made, lines, lives, rates, complaints)
+        for lifetime in lifetimes.by_session.values():
+            ended += lifetime.ended is not None
+            _early(lifetime, rates, complaints)
+        reads = _shown(made, lifetimes, complaints)
+        checked = self._late(made, lines, lifetimes, rates, complaints)
         _in_one_step(lines, complaints)
         return complaints.verdict(
-            f"{tell(len(lives.by_session), 'session')}, {ended} of them ended, {judged} checked "
-            f"for lateness, {tell(looks, 'read')}",
+            f"{counted(len(lifetimes.by_session), 'session')}, {ended} of them ended, {checked} checked "
+            f"for lateness, {counted(reads, 'read')}",
             f"an end may be {self._late_ms} ms late after healing",
             str(rates),
-            seen=len(lives.by_session),
+            seen=len(lifetimes.by_session),
         )
 
     def _late(
         self,
         made: Sequence[Call],
         lines: Sequence[Line],
-        lives: Lives,
+        lifetimes: Lifetimes,
         rates: Rates,
         complaints: Violations,
     ) -> int:
@@ -96,14 +96,14 @@ class Sessions:
             if call.is_ok and call.start_ns > heal_ns:
                 for session in _signs(call):
                     signs.setdefault(session, []).append(call)
-        judged = 0
-        for session, life in lives.by_session.items():
-            if life.vague:
+        checked = 0
+        for session, lifetime in lifetimes.by_session.items():
+            if lifetime.indefinite:
                 continue
-            judged += 1
+            checked += 1
             for sign in signs.get(session, ()):
                 last = max(
-                    (renewal for renewal in life.renewals if renewal.start_ns < sign.start_ns),
+                    (renewal for renewal in lifetime.renewals if renewal.start_ns < sign.start_ns),
                     key=lambda renewal: renewal.end_ns,
                     default=None,
                 )
@@ -111,41 +111,41 @@ class Sessions:
                     continue
                 # Cluster time stands still without a leader, so the whole TTL may remain when the
                 # faults end.
-                due_ns = max(last.end_ns, heal_ns) + rates.at_most_ns(life.ttl_ms)
+                due_ns = max(last.end_ns, heal_ns) + rates.at_most_ns(lifetime.ttl_ms)
                 late_ns = sign.start_ns - due_ns
                 if late_ns > self._late_ms * MS:
                     complaints.add(
                         f"session {session} is alive {late_ns // MS} ms after its TTL of "
-                        f"{life.ttl_ms} ms",
+                        f"{lifetime.ttl_ms} ms",
                         last,
                         healed[-1],
                         sign,
                     )
-        return judged
+        return checked
 
 
-def _early(life: Life, rates: Rates, complaints: Violations) -> None:
+def _early(lifetime: Lifetime, rates: Rates, complaints: Violations) -> None:
     """Report a session that ended before its TTL, or was renewed after its end."""
-    if life.ended is None:
+    if lifetime.ended is None:
         return
-    for renewal in life.renewals:
-        if renewal.start_ns > life.ended.time_ns:
+    for renewal in lifetime.renewals:
+        if renewal.start_ns > lifetime.ended.time_ns:
             complaints.add(
-                f"session {life.session} was renewed after it had ended",
-                *life.ended_lines,
+                f"session {lifetime.session} was renewed after it had ended",
+                *lifetime.ended_lines,
                 renewal,
             )
             return
-    if life.close_ns < life.ended.time_ns:
+    if lifetime.close_ns < lifetime.ended.time_ns:
         return
-    for renewal in life.renewals:
-        left_ns = renewal.start_ns + rates.surely_ns(life.ttl_ms) - life.ended.time_ns
+    for renewal in lifetime.renewals:
+        left_ns = renewal.start_ns + rates.surely_ns(lifetime.ttl_ms) - lifetime.ended.time_ns
         if left_ns > 0:
             complaints.add(
-                f"session {life.session} ended {left_ns // MS} ms before the end of its TTL of "
-                f"{life.ttl_ms} ms",
+                f"session {lifetime.session} ended {left_ns // MS} ms before the end of its TTL of "
+                f"{lifetime.ttl_ms} ms",
                 renewal,
-                *life.ended_lines,
+                *lifetime.ended_lines,
             )
             return
 
@@ -172,7 +172,7 @@ def holders(call: Call) -> list[str]:
     return [str(session) for session in found if session]
 
 
-def _shown(made: Sequence[Call], lives: Lives, complaints: Violations) -> int:
+def _shown(made: Sequence[Call], lifetimes: Lifetimes, complaints: Violations) -> int:
     """A read that was sent after the end of a session does not show it."""
     reads = 0
     for call in made:
@@ -186,11 +186,11 @@ def _shown(made: Sequence[Call], lives: Lives, complaints: Violations) -> int:
             continue
         reads += 1
         for session in shown:
-            life = lives.by_session.get(session)
-            if life is not None and life.ended and life.ended.time_ns < call.start_ns:
+            lifetime = lifetimes.by_session.get(session)
+            if lifetime is not None and lifetime.ended and lifetime.ended.time_ns < call.start_ns:
                 complaints.add(
                     f"session {session} had ended, but {call.f} of {call.key!r} shows it",
-                    *life.ended_lines,
+                    *lifetime.ended_lines,
                     call,
                 )
     return reads

@@ -40,7 +40,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from jepsen.checkers.reading import MS, Violations, facts, tell
+from jepsen.checkers.reading import MS, Violations, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
@@ -78,7 +78,7 @@ class _Run:
         self.lines.append(line)
 
 
-class _Reigns:
+class _Leaders:
     """The known leaders by term, and since when."""
 
     def __init__(self) -> None:
@@ -106,20 +106,20 @@ class Status:
 
     def check(self, lines: Sequence[Line]) -> Verdict:
         complaints = Violations(self.name)
-        looks = facts(lines, "node.view")
-        if not looks:
+        views = facts(lines, "node.view")
+        if not views:
             return undecided(self.name, "no status was requested")
-        reigns = _Reigns()
+        leaders = _Leaders()
         runs: dict[str, _Run] = {}
-        judged = 0
-        for line in looks:
-            reigns.note(line)
+        checked = 0
+        for line in views:
+            leaders.note(line)
             run = runs.setdefault(line.key, _Run())
             if line.value["late"]:
                 run.add("", line)
                 continue
-            judged += 1
-            what, witness = _untrue(line, reigns)
+            checked += 1
+            what, witness = _untrue(line, leaders)
             run.add(what, line)
             if run.awake_ms >= TRUTH_MS:
                 complaints.add(
@@ -133,30 +133,30 @@ class Status:
         for node in runs:
             _served(
                 node,
-                [line for line in looks if line.key == node],
+                [line for line in views if line.key == node],
                 [line for line in reads if line.key == node],
                 complaints,
             )
         return complaints.verdict(
-            f"{tell(judged, 'response')} of {tell(len(runs), 'node')} judged, of {len(looks)}; "
-            f"{tell(len(reads), 'read')} beside them"
+            f"{counted(checked, 'response')} of {counted(len(runs), 'node')} judged, of {len(views)}; "
+            f"{counted(len(reads), 'read')} beside them"
         )
 
 
-def _untrue(line: Line, reigns: _Reigns) -> tuple[str, Line | None]:
+def _untrue(line: Line, leaders: _Leaders) -> tuple[str, Line | None]:
     """Return the false statement in a response, and the line that contradicts it; empty if there is
     none.
     """
     value, asked_ns = line.value, int(line.value["asked_ns"])
     term, leader, ready = int(value["term"]), value["leader"], bool(value["ready"])
     if value["role"] == "leader":
-        newer = reigns.known(asked_ns - ELECTION_MS * MS)
+        newer = leaders.known(asked_ns - ELECTION_MS * MS)
         if newer is not None and int(newer.value["term"]) > term:
-            return f"is leader in term {term}, after {_reign(newer)}", newer
+            return f"is leader in term {term}, after {_leader_of(newer)}", newer
     if ready:
-        newer = reigns.known(asked_ns - 2 * ELECTION_MS * MS)
+        newer = leaders.known(asked_ns - 2 * ELECTION_MS * MS)
         if newer is not None and int(newer.value["term"]) > term:
-            return f"is ready in term {term} after {_reign(newer)}", newer
+            return f"is ready in term {term} after {_leader_of(newer)}", newer
         if leader is None:
             return "is ready, but has no leader", None
         if leader != line.key and int(value["gone_ms"]) >= ELECTION_MS:
@@ -168,7 +168,7 @@ def _untrue(line: Line, reigns: _Reigns) -> tuple[str, Line | None]:
     return "", None
 
 
-def _reign(line: Line) -> str:
+def _leader_of(line: Line) -> str:
     return f"{line.key} was leader in term {line.value['term']}"
 
 
@@ -177,11 +177,11 @@ def _length_ms(some: Sequence[Line]) -> int:
 
 
 def _served(
-    node: str, looks: Sequence[Line], reads: Sequence[Line], complaints: Violations
+    node: str, views: Sequence[Line], reads: Sequence[Line], complaints: Violations
 ) -> None:
     """A node that is ready all the time answers reads."""
     answered = sorted(line.time_ns for line in reads if line.value["outcome"] == "ok")
-    for some in _ready_runs(looks):
+    for some in _ready_runs(views):
         run = _Run()
         for line in some:
             # An answered read proves that the node worked until then.
@@ -207,10 +207,10 @@ def _served(
                 break
 
 
-def _ready_runs(looks: Sequence[Line]) -> Iterator[list[Line]]:
+def _ready_runs(views: Sequence[Line]) -> Iterator[list[Line]]:
     """Return consecutive responses of a node that is ready and has a running leader."""
     some: list[Line] = []
-    for line in looks:
+    for line in views:
         value = line.value
         if value["ready"] and not (value["late"] or value["gone_ms"] or value["shut_ms"]):
             some.append(line)

@@ -32,7 +32,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from jepsen.checkers.reading import Call, Violations, calls, facts, tell
+from jepsen.checkers.reading import Call, Violations, calls, counted, facts
 from jepsen.history import Line
 from jepsen.verdicts import Verdict, undecided
 
@@ -73,13 +73,13 @@ class Streams:
         known = _same(spans, complaints)
         compared = _gaps(spans, known, complaints)
         grants = _acknowledged(calls(lines), spans, complaints)
-        heard = sum(len(span.events) for span in spans)
-        if not heard:
-            return undecided(self.name, f"{tell(len(by_stream), 'stream')} received nothing")
+        received = sum(len(span.events) for span in spans)
+        if not received:
+            return undecided(self.name, f"{counted(len(by_stream), 'stream')} received nothing")
         return complaints.verdict(
-            f"{tell(len(by_stream), 'stream')} in {tell(len(spans), 'span')} received "
-            f"{tell(heard, 'event')}, {len(known)} different ones; {compared} compared, "
-            f"{tell(grants, 'acknowledged grant')} checked"
+            f"{counted(len(by_stream), 'stream')} in {counted(len(spans), 'span')} received "
+            f"{counted(received, 'event')}, {len(known)} different ones; {compared} compared, "
+            f"{counted(grants, 'acknowledged grant')} checked"
         )
 
 
@@ -209,10 +209,10 @@ def _gaps(spans: Sequence[Span], known: dict[Place, Line], complaints: Violation
 
 def _acknowledged(made: Sequence[Call], spans: Sequence[Span], complaints: Violations) -> int:
     """A grant that was acknowledged while a stream was open is in the stream."""
-    looked = 0
-    vague: set[tuple[str, str]] = set()
+    checked = 0
+    indefinite: set[tuple[str, str]] = set()
     seen: set[int] = set()
-    heard = [
+    received = [
         {
             int(line.value.get("token") or 0)
             for line in span.events.values()
@@ -224,18 +224,18 @@ def _acknowledged(made: Sequence[Call], spans: Sequence[Span], complaints: Viola
         if call.f != "lock.acquire":
             continue
         if call.is_open:
-            vague.add((call.key, call.session))
-        if not call.is_ok or "index" not in call.answer or (call.key, call.session) in vague:
+            indefinite.add((call.key, call.session))
+        if not call.is_ok or "index" not in call.answer or (call.key, call.session) in indefinite:
             continue
         token = int(call.answer["token"])
         if token in seen:
             continue
         seen.add(token)
-        for span, tokens in zip(spans, heard, strict=True):
+        for span, tokens in zip(spans, received, strict=True):
             listens = span.opened.f == "watch.open" and span.opened.time_ns < call.start_ns
             covers = span.upto >= int(call.answer["index"]) and span.wants(f"/locks/{call.key}")
             if listens and covers:
-                looked += 1
+                checked += 1
                 if token not in tokens:
                     complaints.add(
                         f"{call.key!r} was granted with token {token}, but {span.stream} did not "
@@ -243,4 +243,4 @@ def _acknowledged(made: Sequence[Call], spans: Sequence[Span], complaints: Viola
                         span.opened,
                         call,
                     )
-    return looked
+    return checked

@@ -29,13 +29,13 @@ from jepsen.checkers.reading import (
     FOR_EVER_NS,
     Call,
     Hold,
-    Lives,
+    Lifetimes,
     Rates,
     Violations,
     calls,
+    counted,
     is_stale,
     overlaps,
-    tell,
 )
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
@@ -49,7 +49,7 @@ class Tasks:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         pools = sorted({call.key for call in made if call.f.startswith("task.")})
         holds = 0
@@ -57,7 +57,7 @@ class Tasks:
         for pool in pools:
             some = [call for call in made if call.key == pool and call.f.startswith("task.")]
             schedules = _schedules(some)
-            held = list(_task_holds(pool, some, schedules, lives))
+            held = list(_task_holds(pool, some, schedules, lifetimes))
             holds += len(held)
             for one, other in overlaps(held):
                 complaints.add(
@@ -68,13 +68,13 @@ class Tasks:
                 )
             _done_once(pool, some, complaints)
             _given(pool, some, schedules, complaints)
-            looks = [call for call in some if call.f == "task.read" and call.is_ok]
-            reads += len(looks)
-            _reads(pool, looks, complaints)
-            slots += _slots(pool, some, looks, complaints)
+            views = [call for call in some if call.f == "task.read" and call.is_ok]
+            reads += len(views)
+            _reads(pool, views, complaints)
+            slots += _slots(pool, some, views, complaints)
         return complaints.verdict(
-            f"{tell(holds, 'run')} of {tell(len(pools), 'pool')}, {tell(reads, 'read')}, "
-            f"{tell(slots, 'slot')} counted",
+            f"{counted(holds, 'run')} of {counted(len(pools), 'pool')}, {counted(reads, 'read')}, "
+            f"{counted(slots, 'slot')} counted",
             str(rates),
             seen=holds,
         )
@@ -95,7 +95,7 @@ def _task_holds(
     pool: str,
     some: Sequence[Call],
     schedules: Mapping[str, Mapping[str, Any]],
-    lives: Lives,
+    lifetimes: Lifetimes,
 ) -> Iterator[Hold]:
     """Return the runs, from their responses until their worker may have lost them."""
     removed: dict[str, list[int]] = {}
@@ -119,7 +119,7 @@ def _task_holds(
             if (id, token) in seen:
                 continue
             seen.add((id, token))
-            ends = [lives.held_until_ns(call.session), given.get((id, token), FOR_EVER_NS)]
+            ends = [lifetimes.held_until_ns(call.session), given.get((id, token), FOR_EVER_NS)]
             ends += [ns for ns in removed.get(id, ()) if ns > call.start_ns]
             ends += [
                 later.start_ns
@@ -190,7 +190,7 @@ def _given(
         if (
             is_new
             and len(tasks) > call.answer.get("share", len(tasks))
-            and not _is_vague(call, some)
+            and not _is_indefinite(call, some)
         ):
             complaints.add(
                 f"{call.session} got {len(tasks)} tasks of {pool!r}, but its share is "
@@ -210,7 +210,7 @@ def _given(
                 )
 
 
-def _is_vague(call: Call, some: Sequence[Call]) -> bool:
+def _is_indefinite(call: Call, some: Sequence[Call]) -> bool:
     """Return whether an earlier request of the session had no response, so that new tasks cannot be
     identified.
     """
@@ -221,10 +221,10 @@ def _is_vague(call: Call, some: Sequence[Call]) -> bool:
     )
 
 
-def _reads(pool: str, looks: Sequence[Call], complaints: Violations) -> None:
+def _reads(pool: str, views: Sequence[Call], complaints: Violations) -> None:
     """The numbers of a read are consistent, and the counters of slots never decrease."""
     last: dict[str, tuple[Call, Mapping[str, Any]]] = {}
-    for call in sorted(looks, key=lambda call: call.end_ns):
+    for call in sorted(views, key=lambda call: call.end_ns):
         if is_stale(call):
             continue
         answer = call.answer
@@ -255,7 +255,7 @@ def _reads(pool: str, looks: Sequence[Call], complaints: Violations) -> None:
             last[id] = (call, task)
 
 
-def _slots(pool: str, some: Sequence[Call], looks: Sequence[Call], complaints: Violations) -> int:
+def _slots(pool: str, some: Sequence[Call], views: Sequence[Call], complaints: Violations) -> int:
     """Every slot is counted exactly once. Return the number of slots."""
     changes: dict[str, list[Call]] = {}
     for call in some:
@@ -268,7 +268,7 @@ def _slots(pool: str, some: Sequence[Call], looks: Sequence[Call], complaints: V
             changes.setdefault(id, []).append(call)
     counted = 0
     last: dict[str, tuple[Call, int, int]] = {}
-    for call in sorted(looks, key=lambda call: call.end_ns):
+    for call in sorted(views, key=lambda call: call.end_ns):
         for task in call.answer.get("tasks") or ():
             id, every_ms = str(task["id"]), (task.get("schedule") or {}).get("every_ms")
             next_ms = task.get("next_slot_ms")

@@ -19,13 +19,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from jepsen.checkers.reading import (
     Call,
     Hold,
-    Lives,
+    Lifetimes,
     Rates,
     Violations,
     calls,
+    counted,
     is_stale,
     overlaps,
-    tell,
 )
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
@@ -39,7 +39,7 @@ class Claims:
     def check(self, lines: Sequence[Line]) -> Verdict:
         made = calls(lines)
         rates = Rates.of(lines)
-        lives = Lives(lines, made, rates)
+        lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         issues: dict[tuple[str, str], list[Call]] = {}
         revokes: dict[tuple[str, str], list[Call]] = {}
@@ -49,7 +49,7 @@ class Claims:
                 issues.setdefault(place, []).append(call)
             elif call.f == "ticket.revoke" and call.may_have_happened:
                 revokes.setdefault(place, []).append(call)
-        holds = list(ticket_holds(made, lives))
+        holds = list(ticket_holds(made, lifetimes))
         for one, other in overlaps(holds):
             complaints.add(
                 f"ticket {one.what[2]!r} of {one.what[1]!r} is claimed by {one.session} with token "
@@ -64,8 +64,8 @@ class Claims:
         for call in reads:
             _balance(call, issues, complaints)
         return complaints.verdict(
-            f"{tell(len(holds), 'claim')} of {tell(len(issues), 'ticket')}, "
-            f"{tell(len(reads), 'read')}",
+            f"{counted(len(holds), 'claim')} of {counted(len(issues), 'ticket')}, "
+            f"{counted(len(reads), 'read')}",
             str(rates),
             seen=len(holds),
         )
@@ -133,7 +133,7 @@ def _balance(
             complaints.add(f"{call.key!r} contains {name!r}, which was never issued", call)
 
 
-def ticket_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
+def ticket_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
     """Return every acknowledged claim, until one of the two sessions may have ended it."""
     taking: dict[tuple[str, str], list[Call]] = {}
     given: dict[tuple[str, str, int], int] = {}
@@ -148,13 +148,16 @@ def ticket_holds(made: Sequence[Call], lives: Lives) -> Iterator[Hold]:
         if call.f != "ticket.claim" or not call.is_ok:
             continue
         ticket, token = str(call.answer["ticket"]), int(call.answer["token"])
-        ends = [lives.held_until_ns(call.session), lives.held_until_ns(str(call.answer["issuer"]))]
+        ends = [
+            lifetimes.held_until_ns(call.session),
+            lifetimes.held_until_ns(str(call.answer["issuer"])),
+        ]
         ends.extend([given[call.key, ticket, token]] if (call.key, ticket, token) in given else [])
         for other in taking.get((call.key, ticket), []):
             if other.end_ns > call.start_ns:
                 # Another issuer takes over the ticket, which then ends with the new issuer's
                 # session.
                 is_revoke = other.f == "ticket.revoke"
-                ends.append(other.start_ns if is_revoke else lives.held_until_ns(other.session))
+                ends.append(other.start_ns if is_revoke else lifetimes.held_until_ns(other.session))
         what = ("ticket", call.key, ticket)
         yield Hold(what, call.session, token, call, call.end_ns, min(ends))

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen.checkers.reading import MS, Call, Rates, Violations, calls, tell
+from jepsen.checkers.reading import MS, Call, Rates, Violations, calls, counted
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
@@ -57,5 +57,5 @@ class OneHolder:
                     f"{use.key} had {len(users)} users at {began_ns / 1e9:.3f} s, with the tokens {tokens}",
                     *users,
                 )
-        summary = f"{tell(len(uses), 'use')}, {tell(len(revoked), 'revocation')}"
+        summary = f"{counted(len(uses), 'use')}, {counted(len(revoked), 'revocation')}"
         return complaints.verdict(summary, str(rates), seen=len(uses))

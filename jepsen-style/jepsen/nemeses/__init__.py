@@ -22,10 +22,19 @@ from jepsen.nemeses import (
     operations,
     processes,
 )
-from jepsen.nemeses.base import Fault, Lanes, Nemesis, Scene
-from jepsen.workloads.base import Arena
+from jepsen.nemeses.base import Fault, FaultContext, Lanes, Nemesis
+from jepsen.workloads.arena import Arena
 
-__all__ = ["FAMILIES", "FAULTS", "Lanes", "Nemesis", "NotHereError", "Scene", "make", "names"]
+__all__ = [
+    "FAMILIES",
+    "FAULTS",
+    "Lanes",
+    "Nemesis",
+    "NotHereError",
+    "FaultContext",
+    "make",
+    "names",
+]
 
 FAULTS: dict[str, Fault] = {
     fault.name: fault
@@ -82,12 +91,12 @@ def make(name: str, *, equipment: Collection[str], arena: Arena | None = None) -
     if missing:
         raise NotHereError(
             f'nemesis "{name}" needs {", ".join(missing)}: '
-            + "; ".join(_CURES[need] for need in missing)
+            + "; ".join(_HINTS[need] for need in missing)
         )
     return Lanes(name, [asked], arena=arena)
 
 
-_CURES = {
+_HINTS = {
     "spares": "use it without --stock",
     "faketime": "install libfaketime (Debian: apt-get install libfaketime)",
     "shim": "install a C compiler (cc on PATH; Debian: apt-get install gcc libc6-dev)",

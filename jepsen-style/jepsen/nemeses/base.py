@@ -8,7 +8,7 @@ which share `f` and `value` except for `value["phase"]`. Facts without a pair (a
 folder, a probe) are lines of process -2.
 
 Faults of one family exclude each other; those of different families may overlap. Faults that stop
-and start the same nodes exclude each other by `Scene.nodes`.
+and start the same nodes exclude each other by `FaultContext.nodes`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any, Final, Protocol
 
 from jepsen.history import Recorder, Type
 from jepsen.testbed import Testbed
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
 
 NEMESIS: Final = -1
 FACTS: Final = -2
@@ -32,7 +32,7 @@ Touched = dict[str, Any]
 
 
 @dataclass(slots=True)
-class Scene:
+class FaultContext:
     """The environment of a fault.
 
     Attributes:
@@ -70,7 +70,7 @@ class Scene:
         return await rest(self.stop, seconds)
 
 
-Make = Callable[[Scene], AbstractAsyncContextManager[Touched]]
+Make = Callable[[FaultContext], AbstractAsyncContextManager[Touched]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,9 @@ class Lanes:
             for lane, seed in zip(self.lanes, seeds, strict=True):
                 group.create_task(
                     self._lane(
-                        lane, seed, lambda rng: Scene(bed, rng, recorder, self.arena, nodes, stop)
+                        lane,
+                        seed,
+                        lambda rng: FaultContext(bed, rng, recorder, self.arena, nodes, stop),
                     )
                 )
 
@@ -165,39 +167,44 @@ class Lanes:
         await bed.heal()
 
     async def _lane(
-        self, faults: Sequence[Fault], seed: int, scene_of: Callable[[random.Random], Scene]
+        self,
+        faults: Sequence[Fault],
+        seed: int,
+        context_of: Callable[[random.Random], FaultContext],
     ) -> None:
-        deck: list[Fault] = []
+        remaining: list[Fault] = []
         rng = random.Random(seed)
         number = 0
         while True:
-            scene = scene_of(random.Random(f"{seed}/{number}"))
+            context = context_of(random.Random(f"{seed}/{number}"))
             number += 1
-            if not await scene.rest(rng.uniform(*self.rest_s)):
+            if not await context.rest(rng.uniform(*self.rest_s)):
                 return
-            if not deck:
+            if not remaining:
                 # Draw from a shuffled deck, so that every fault occurs before others are repeated
                 # too often.
-                deck = [fault for fault in faults for _ in range(fault.weight)]
-                rng.shuffle(deck)
-            await self._bring(deck.pop(), scene)
+                remaining = [fault for fault in faults for _ in range(fault.weight)]
+                rng.shuffle(remaining)
+            await self._bring(remaining.pop(), context)
 
-    async def _bring(self, fault: Fault, scene: Scene) -> None:
-        if fault.nodes_least > len(scene.bed.names):
+    async def _bring(self, fault: Fault, context: FaultContext) -> None:
+        if fault.nodes_least > len(context.bed.names):
             return
-        hold_s = scene.seconds(*fault.hold_s)
+        hold_s = context.seconds(*fault.hold_s)
         touched: Touched = {}
         begun = False
         try:
-            async with fault.make(scene) as touched:
+            async with fault.make(context) as touched:
                 begun = True
-                note = scene.recorder.note
+                note = context.recorder.note
                 note(NEMESIS, Type.INFO, fault.name, "", {"phase": "begin", **touched})
                 self.counts[fault.name] = self.counts.get(fault.name, 0) + 1
-                await scene.rest(hold_s)
+                await context.rest(hold_s)
         finally:
             if begun:
-                scene.recorder.note(NEMESIS, Type.INFO, fault.name, "", {"phase": "end", **touched})
+                context.recorder.note(
+                    NEMESIS, Type.INFO, fault.name, "", {"phase": "end", **touched}
+                )
 
 
 async def rest(stop: asyncio.Event, seconds: float) -> bool:

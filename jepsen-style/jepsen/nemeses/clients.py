@@ -9,60 +9,60 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from jepsen.nemeses import network
-from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 
 FAMILY = "clients"
 
 
 @asynccontextmanager
-async def paused(scene: Scene) -> AsyncIterator[Touched]:
+async def paused(context: FaultContext) -> AsyncIterator[Touched]:
     """Pause the clients of some slots, also between receiving a grant and using it."""
-    slots = _some_slots(scene)
+    slots = _some_slots(context)
     try:
-        if scene.arena is not None:
+        if context.arena is not None:
             for slot in slots:
-                scene.arena.pause(slot)
+                context.arena.pause(slot)
         yield {"slots": slots}
     finally:
-        if scene.arena is not None:
+        if context.arena is not None:
             for slot in slots:
-                scene.arena.resume(slot)
+                context.arena.resume(slot)
 
 
 @asynccontextmanager
-async def cut_in_the_middle(scene: Scene) -> AsyncIterator[Touched]:
+async def cut_in_the_middle(context: FaultContext) -> AsyncIterator[Touched]:
     """Interrupt the connections of clients again and again, so that they use other nodes."""
-    bed = scene.bed
-    ways = [scene.rng.choice(list(bed.clients)) for _ in range(400)]
-    pauses = [scene.seconds(0.02, 0.4) for _ in ways]
+    bed = context.bed
+    ways = [context.rng.choice(list(bed.clients)) for _ in range(400)]
+    pauses = [context.seconds(0.02, 0.4) for _ in ways]
 
     async def cut() -> None:
         for way, pause_s in zip(ways, pauses, strict=True):
             await bed.cut(bed.clients[way])
             await asyncio.sleep(pause_s / 4)
-            await bed.mend(bed.clients[way])
+            await bed.repair(bed.clients[way])
             await asyncio.sleep(pause_s)
 
     try:
         async with meanwhile(cut()):
             yield {"slots": list(range(bed.slots))}
     finally:
-        await bed.mend_all_clients()
+        await bed.repair_clients()
 
 
 def sees(what: str) -> Make:
     """Let some slots reach only a minority, only the old leader, or no node."""
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        slots = _some_slots(scene)
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        slots = _some_slots(context)
         leader, _ = await bed.roles()
         match what:
             case "leader":
                 seen = [leader]
             case "minority":
-                seen = scene.some_nodes(len(bed.names) - bed.majority)
+                seen = context.some_nodes(len(bed.names) - bed.majority)
             case _:
                 seen = []
         links = [
@@ -72,29 +72,29 @@ def sees(what: str) -> Make:
             await bed.cut(*links)
             yield {"slots": slots, "seen": seen}
         finally:
-            await bed.mend(*links)
+            await bed.repair(*links)
 
     return fault
 
 
 @asynccontextmanager
-async def old_leader_only(scene: Scene) -> AsyncIterator[Touched]:
+async def old_leader_only(context: FaultContext) -> AsyncIterator[Touched]:
     """Let some slots reach only a leader that is separated from all other nodes."""
-    async with sees("leader")(scene) as touched, network.isolated(scene, touched["seen"][0]):
+    async with sees("leader")(context) as touched, network.isolated(context, touched["seen"][0]):
         yield touched
 
 
 @asynccontextmanager
-async def minority_only(scene: Scene) -> AsyncIterator[Touched]:
+async def minority_only(context: FaultContext) -> AsyncIterator[Touched]:
     """Let some slots reach only nodes that are separated from the majority."""
-    async with sees("minority")(scene) as touched, network.isolated(scene, *touched["seen"]):
+    async with sees("minority")(context) as touched, network.isolated(context, *touched["seen"]):
         yield touched
 
 
-def _some_slots(scene: Scene) -> list[int]:
+def _some_slots(context: FaultContext) -> list[int]:
     """Return about half of the slots, at least one."""
-    slots = scene.bed.slots
-    return sorted(scene.rng.sample(range(slots), max(1, slots // 2)))
+    slots = context.bed.slots
+    return sorted(context.rng.sample(range(slots), max(1, slots // 2)))
 
 
 FAULTS = (

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 
 FAMILY = "clocks"
 FAKETIME = frozenset({"faketime"})
@@ -18,26 +18,28 @@ RATE_MOST = 1.2
 
 
 @asynccontextmanager
-async def wall_jump(scene: Scene) -> AsyncIterator[Touched]:
+async def wall_jump(context: FaultContext) -> AsyncIterator[Touched]:
     """Set the wall clocks of some nodes off by up to an hour, and back at the end."""
-    bed = scene.bed
-    nodes = scene.some_nodes(scene.rng.randint(1, len(bed.names)))
-    offsets_s = {name: scene.rng.choice([-3600, -600, -60, -2, 2, 60, 600, 3600]) for name in nodes}
+    bed = context.bed
+    nodes = context.some_nodes(context.rng.randint(1, len(bed.names)))
+    offsets_s = {
+        name: context.rng.choice([-3600, -600, -60, -2, 2, 60, 600, 3600]) for name in nodes
+    }
     try:
         for name, offset_s in offsets_s.items():
             bed.clocks[name].set_wall(offset_s=offset_s)
         yield {"nodes": nodes, "offsets_s": offsets_s}
     finally:
         for name in nodes:
-            bed.clocks[name].behave()
+            bed.clocks[name].reset_faults()
 
 
 @asynccontextmanager
-async def wall_strobe(scene: Scene) -> AsyncIterator[Touched]:
+async def wall_strobe(context: FaultContext) -> AsyncIterator[Touched]:
     """Let the leader's wall clock jump back and forth every second or two."""
-    bed = scene.bed
+    bed = context.bed
     leader, _ = await bed.roles()
-    jumps = [(scene.rng.randint(-3600, 3600), scene.seconds(1.0, 2.0)) for _ in range(60)]
+    jumps = [(context.rng.randint(-3600, 3600), context.seconds(1.0, 2.0)) for _ in range(60)]
 
     async def strobe() -> None:
         for offset_s, pause_s in jumps:
@@ -48,7 +50,7 @@ async def wall_strobe(scene: Scene) -> AsyncIterator[Touched]:
         async with meanwhile(strobe()):
             yield {"nodes": [leader]}
     finally:
-        bed.clocks[leader].behave()
+        bed.clocks[leader].reset_faults()
 
 
 def monotonic_drift(rate: float) -> Make:
@@ -57,16 +59,16 @@ def monotonic_drift(rate: float) -> Make:
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        async with scene.nodes:
-            name = scene.some_nodes(1)[0]
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        async with context.nodes:
+            name = context.some_nodes(1)[0]
             try:
                 await bed.kill9(name)
                 bed.clocks[name].monotonic_rate = rate
                 await bed.start(name)
                 # The rate matters most on the leader.
-                async with meanwhile(_until_it_leads(scene, name)):
+                async with meanwhile(_until_it_leads(context, name)):
                     yield {"nodes": [name], "rate": rate}
             finally:
                 await bed.kill9(name)
@@ -76,10 +78,10 @@ def monotonic_drift(rate: float) -> Make:
     return fault
 
 
-async def _until_it_leads(scene: Scene, name: str) -> None:
-    bed = scene.bed
+async def _until_it_leads(context: FaultContext, name: str) -> None:
+    bed = context.bed
     while True:
-        view = await bed.look(name)
+        view = await bed.view(name)
         if view is not None and view.ready and not view.leads:
             await bed.transfer(name, name)
         await asyncio.sleep(0.5)

@@ -15,7 +15,7 @@ from pathlib import Path
 from coterie.client.aio import Client
 from coterie.client.rpc.retry import Request, path_of
 from coterie.errors import Refused
-from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched
 from jepsen.nemeses.mistakes import init_in_vain
 from jepsen.testbed import Testbed
 
@@ -31,50 +31,50 @@ def restore(times: int) -> Make:
     """Back up the cluster under load; then continue, lose all nodes, and restore it, once or more."""
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
         file = str(bed.root / "restored.backup")
-        async with scene.nodes, _new_cluster(scene):
+        async with context.nodes, _new_cluster(context):
             _, others = await bed.roles()
-            node = scene.rng.choice(others)
-            job = await _backed_up(scene, node, file)
+            node = context.rng.choice(others)
+            job = await _backed_up(context, node, file)
             for number in range(times):
                 # Writes of this time are lost.
-                await scene.rest(scene.seconds(0.5, 3.0))
+                await context.rest(context.seconds(0.5, 3.0))
                 await bed.kill9(*bed.names, children=True)
                 if number:
-                    await asyncio.sleep(scene.seconds(*_HOLD_S))
+                    await asyncio.sleep(context.seconds(*_HOLD_S))
                 else:
                     yield {"nodes": list(bed.names), "from": node}
                 for name in bed.names:
                     bed.wipe(name)
-                await _found(scene, "init", "--from-backup", file)
-                scene.fact("backup.restored", job, found=await _exists(bed, job))
+                await _found(context, "init", "--from-backup", file)
+                context.fact("backup.restored", job, found=await _exists(bed, job))
 
     return fault
 
 
 @asynccontextmanager
-async def survivor(scene: Scene) -> AsyncIterator[Touched]:
+async def survivor(context: FaultContext) -> AsyncIterator[Touched]:
     """Recover from the only data folder left. Another node runs with its old one before and afterwards."""
-    bed = scene.bed
-    one, zombie = scene.rng.sample(bed.names, 2)
-    async with scene.nodes, _new_cluster(scene) as aside:
+    bed = context.bed
+    one, zombie = context.rng.sample(bed.names, 2)
+    async with context.nodes, _new_cluster(context) as aside:
         await bed.kill9(*bed.names, children=True)
         yield {"nodes": list(bed.names), "from": one, "zombie": zombie}
         for name in bed.names:
             if name != zombie:
                 (bed.folder / name).rename(aside / name)
         await bed.start(*bed.names)
-        await init_in_vain(scene, one)
+        await init_in_vain(context, one)
         await bed.kill9(*bed.names, children=True)
         (bed.folder / zombie).rename(aside / zombie)
-        await _found(scene, "recover", "--from", str(aside / one))
+        await _found(context, "recover", "--from", str(aside / one))
         await bed.kill9(zombie, children=True)
         (bed.folder / zombie).rename(aside / "new")
         (aside / zombie).rename(bed.folder / zombie)
         await bed.start(zombie)
-        await scene.rest(_ZOMBIE_S)
+        await context.rest(_ZOMBIE_S)
         await bed.kill9(zombie, children=True)
         bed.wipe(zombie)
         (aside / "new").rename(bed.folder / zombie)
@@ -83,9 +83,9 @@ async def survivor(scene: Scene) -> AsyncIterator[Touched]:
 
 
 @asynccontextmanager
-async def _new_cluster(scene: Scene) -> AsyncIterator[Path]:
+async def _new_cluster(context: FaultContext) -> AsyncIterator[Path]:
     """Keep other faults from starting the nodes; yield a temporary place for data folders."""
-    bed = scene.bed
+    bed = context.bed
     bed.held |= set(bed.names)
     try:
         with tempfile.TemporaryDirectory(dir=bed.root) as aside:
@@ -94,9 +94,9 @@ async def _new_cluster(scene: Scene) -> AsyncIterator[Path]:
         bed.held -= set(bed.names)
 
 
-async def _backed_up(scene: Scene, node: str, file: str) -> str:
+async def _backed_up(context: FaultContext, node: str, file: str) -> str:
     """Write a backup of a node that lacks the latest write; return the job that it must have."""
-    bed = scene.bed
+    bed = context.bed
     others = [name for name in bed.names if name != node]
     links = bed.between([node], others)
     await bed.cut(*links)
@@ -108,7 +108,7 @@ async def _backed_up(scene: Scene, node: str, file: str) -> str:
         # A correct node refuses it while it is isolated.
         await asyncio.wait({task}, timeout=_APART_S)
     finally:
-        await bed.mend(*links)
+        await bed.repair(*links)
     await task
     return str(job.job)
 
@@ -124,11 +124,11 @@ async def _exists(bed: Testbed, job: str) -> bool:
         return True
 
 
-async def _found(scene: Scene, *command: str) -> None:
+async def _found(context: FaultContext, *command: str) -> None:
     """Start the nodes, which are empty, and found a new cluster with this command."""
-    bed = scene.bed
+    bed = context.bed
     await bed.start(*bed.names)
-    scene.fact("init.asked", command[0])
+    context.fact("init.asked", command[0])
     await bed.tool(*command, "--endpoints", ",".join(bed.endpoints))
     await bed.until_served()
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
-from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched
 from jepsen.preload.disk import Moment, NodeDisk, Operation
 from jepsen.testbed import FATAL, KILLED, UNUSABLE
 
@@ -32,8 +32,8 @@ class Point(NamedTuple):
 
 
 _JOURNAL, _SNAPSHOT, _FOLDER = "j", "s", "/"
-_LOOK_EVERY_S: Final = 0.05
-_LOOKS: Final = 160
+_POLL_EVERY_S: Final = 0.05
+_POLLS_MAX: Final = 160
 """Time limit for reaching the point."""
 
 # Terms and votes are records of the journal. After a sync and before a message, entries are applied
@@ -70,29 +70,29 @@ def power_lost(who: str, *, everything: bool) -> Make:
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        async with scene.nodes:
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        async with context.nodes:
             leader, _ = await bed.roles()
             match who:
                 case "leader":
                     nodes = [leader]
                 case "majority":
-                    nodes = scene.some_nodes(bed.majority)
+                    nodes = context.some_nodes(bed.majority)
                 case "all":
                     nodes = list(bed.names)
                 case _:
-                    nodes = scene.some_nodes(1)
+                    nodes = context.some_nodes(1)
             try:
                 # Data is unsynced only for a moment; slow syncs extend this time.
                 for name in nodes:
-                    bed.disks[name].slow_syncs(scene.rng.choice([0, 20, 100, 300]))
-                await scene.rest(scene.seconds(0.3, 1.0))
+                    bed.disks[name].slow_syncs(context.rng.choice([0, 20, 100, 300]))
+                await context.rest(context.seconds(0.3, 1.0))
                 await bed.kill9(*nodes, children=True)
                 for name in nodes:
-                    bed.disks[name].behave()
-                    loss = bed.disks[name].lose_power(None if everything else scene.rng)
-                    scene.fact(
+                    bed.disks[name].reset_faults()
+                    loss = bed.disks[name].lose_power(None if everything else context.rng)
+                    context.fact(
                         "power.lost",
                         name,
                         names=loss.names,
@@ -128,12 +128,12 @@ def failing(what: str, *, of_leader: bool, lose_power: bool = False) -> Make:
                 disk.fail_names(full=True)
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        async with scene.nodes:
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        async with context.nodes:
             leader, others = await bed.roles()
-            name = leader if of_leader else scene.rng.choice(others)
-            disk, after = bed.disks[name], scene.rng.randint(0, 20)
+            name = leader if of_leader else context.rng.choice(others)
+            disk, after = bed.disks[name], context.rng.randint(0, 20)
             bed.excuse(name, FATAL)
             before = disk.counts
             try:
@@ -142,14 +142,14 @@ def failing(what: str, *, of_leader: bool, lose_power: bool = False) -> Make:
             finally:
                 ended = name not in bed.running
                 counts = {key: count - before[key] for key, count in disk.counts.items()}
-                scene.fact("disk.failed", name, ended=ended, **counts)
+                context.fact("disk.failed", name, ended=ended, **counts)
                 # After a failed write, a node that continues may have a gap in its log: it must
                 # have stopped, unless no operation failed.
                 if not ended:
                     await bed.kill9(name, children=True)
-                disk.behave()
+                disk.reset_faults()
                 if lose_power:
-                    disk.lose_power(scene.rng)
+                    disk.lose_power(context.rng)
                 await bed.start(name)
 
     return fault
@@ -165,30 +165,30 @@ def ended_at_a_point(who: str) -> Make:
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        async with scene.nodes:
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        async with context.nodes:
             leader, others = await bed.roles()
-            name = leader if who == "leader" else scene.rng.choice(others)
-            where = scene.rng.choice(VOTES if who == "voter" else tuple(POINTS))
+            name = leader if who == "leader" else context.rng.choice(others)
+            where = context.rng.choice(VOTES if who == "voter" else tuple(POINTS))
             point = POINTS[where]
-            after = scene.rng.randint(0, 1 if who == "voter" else point.most)
-            disk, with_power = bed.disks[name], scene.rng.random() < 0.5
+            after = context.rng.randint(0, 1 if who == "voter" else point.most)
+            disk, with_power = bed.disks[name], context.rng.random() < 0.5
             faults = disk.counts["faults"]
             try:
                 if who == "voter":
                     await bed.kill9(leader, children=True)
                 bed.excuse(name, KILLED)
                 disk.end_at(point.operation, point.moment, letter=point.letter, after=after)
-                for _ in range(_LOOKS):
-                    if not disk.end_is_near or not await scene.rest(_LOOK_EVERY_S):
+                for _ in range(_POLLS_MAX):
+                    if not disk.end_is_near or not await context.rest(_POLL_EVERY_S):
                         break
                 disk.end_nowhere()
                 is_reached = disk.counts["faults"] > faults
                 if is_reached:
                     await bed.ended(name)
                     if with_power:
-                        disk.lose_power(scene.rng)
+                        disk.lose_power(context.rng)
                 yield {"nodes": [name], "where": where, "after": after, "reached": is_reached}
             finally:
                 disk.end_nowhere()
@@ -201,36 +201,36 @@ def slow(least_ms: int, most_ms: int, *, of_leader: bool) -> Make:
     """Delay every sync of one node."""
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
         leader, others = await bed.roles()
-        name = leader if of_leader else scene.rng.choice(others)
-        delay_ms = scene.rng.randint(least_ms, most_ms)
-        async with scene.nodes:
+        name = leader if of_leader else context.rng.choice(others)
+        delay_ms = context.rng.randint(least_ms, most_ms)
+        async with context.nodes:
             try:
                 bed.disks[name].slow_syncs(delay_ms)
                 yield {"nodes": [name], "delay_ms": delay_ms}
             finally:
-                bed.disks[name].behave()
+                bed.disks[name].reset_faults()
 
     return fault
 
 
 @asynccontextmanager
-async def stalled_leader(scene: Scene) -> AsyncIterator[Touched]:
+async def stalled_leader(context: FaultContext) -> AsyncIterator[Touched]:
     """Let one sync of the leader take longer than any TTL; afterwards it is no longer leader, but
     does not know this yet.
     """
-    async with slow(8_000, 15_000, of_leader=True)(scene) as touched:
+    async with slow(8_000, 15_000, of_leader=True)(context) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def full_while_starting(scene: Scene) -> AsyncIterator[Touched]:
+async def full_while_starting(context: FaultContext) -> AsyncIterator[Touched]:
     """Restart a node with a full disk, and again with free space."""
-    bed = scene.bed
-    async with scene.nodes:
-        name = scene.some_nodes(1)[0]
+    bed = context.bed
+    async with context.nodes:
+        name = context.some_nodes(1)[0]
         try:
             await bed.kill9(name, children=True)
             bed.disks[name].fail_writes(full=True)
@@ -239,7 +239,7 @@ async def full_while_starting(scene: Scene) -> AsyncIterator[Touched]:
             yield {"nodes": [name]}
         finally:
             await bed.kill9(name, children=True)
-            bed.disks[name].behave()
+            bed.disks[name].reset_faults()
             await bed.start(name)
 
 

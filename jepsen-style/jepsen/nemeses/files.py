@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched
 from jepsen.nemeses.members import change
 from jepsen.testbed import UNUSABLE, Testbed
 
@@ -27,7 +27,7 @@ FAMILY = "files"
 _START_S = 60.0
 _LEVEL_S = 5.0
 
-Harm = Callable[[Path, random.Random], dict[str, object] | None]
+Damage = Callable[[Path, random.Random], dict[str, object] | None]
 
 
 def newest(data: Path, pattern: str) -> Path | None:
@@ -64,10 +64,10 @@ def garbage_tail(data: Path, rng: random.Random) -> dict[str, object] | None:
     return {"file": file.name, "garbage_from": end}
 
 
-def cut_short(pattern: str) -> Harm:
+def cut_short(pattern: str) -> Damage:
     """Truncate the newest file of a type at a random position."""
 
-    def harm(data: Path, rng: random.Random) -> dict[str, object] | None:
+    def damage(data: Path, rng: random.Random) -> dict[str, object] | None:
         file = newest(data, pattern)
         if file is None or (end := end_of_data(file)) < 64:
             return None
@@ -75,13 +75,13 @@ def cut_short(pattern: str) -> Harm:
         os.truncate(file, keep)
         return {"file": file.name, "kept": keep, "of": end}
 
-    return harm
+    return damage
 
 
-def bit_in(pattern: str) -> Harm:
+def bit_in(pattern: str) -> Damage:
     """Flip one bit in the written part of a file."""
 
-    def harm(data: Path, rng: random.Random) -> dict[str, object] | None:
+    def damage(data: Path, rng: random.Random) -> dict[str, object] | None:
         file = newest(data, pattern)
         if file is None or (end := end_of_data(file)) < 1:
             return None
@@ -93,23 +93,23 @@ def bit_in(pattern: str) -> Harm:
             opened.write(bytes([byte ^ 1 << bit]))
         return {"file": file.name, "at": at, "bit": bit, "of": end}
 
-    return harm
+    return damage
 
 
-def lost(pattern: str) -> Harm:
+def lost(pattern: str) -> Damage:
     """Remove the newest file of a type."""
 
-    def harm(data: Path, _rng: random.Random) -> dict[str, object] | None:
+    def damage(data: Path, _rng: random.Random) -> dict[str, object] | None:
         file = newest(data, pattern)
         if file is None:
             return None
         file.unlink()
         return {"file": file.name, "removed": True}
 
-    return harm
+    return damage
 
 
-def damaged(harm: Harm) -> Make:
+def damaged(damage: Damage) -> Make:
     """Stop, damage and start one node or a minority.
 
     Meanwhile, no other fault affects the nodes, and all other nodes have all committed entries.
@@ -118,11 +118,11 @@ def damaged(harm: Harm) -> Make:
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
-        async with scene.nodes:
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
+        async with context.nodes:
             minority = len(bed.names) - bed.majority
-            nodes = scene.some_nodes(scene.rng.randint(1, minority))
+            nodes = context.some_nodes(context.rng.randint(1, minority))
             whole = {name: bed.root / "whole" / name for name in nodes}
             bed.held |= set(nodes)
             try:
@@ -133,7 +133,7 @@ def damaged(harm: Harm) -> Make:
                     # A later power loss would apply the old undo log, and undo the damage.
                     bed.disks[name].lose_power()
                     shutil.copytree(data, whole[name], dirs_exist_ok=True)
-                    done[name] = harm(data, scene.rng)
+                    done[name] = damage(data, context.rng)
                 await bed.start(*nodes)
                 for name in nodes:
                     bed.excuse(name, UNUSABLE)
@@ -141,7 +141,7 @@ def damaged(harm: Harm) -> Make:
             finally:
                 for name in nodes:
                     if whole[name].exists():
-                        await _recovered(scene, name, whole[name])
+                        await _recovered(context, name, whole[name])
                 bed.held -= set(nodes)
 
     return fault
@@ -158,8 +158,8 @@ async def others_have_all(bed: Testbed, nodes: Collection[str]) -> bool:
     for _ in range(round(_LEVEL_S / 0.1)):
         # Acknowledgements of these nodes may be counted late.
         if not bed.is_late:
-            before = await asyncio.gather(*map(bed.look, others))
-            after = await asyncio.gather(*map(bed.look, others))
+            before = await asyncio.gather(*map(bed.view, others))
+            after = await asyncio.gather(*map(bed.view, others))
             commits = [view.commit for view in before if view is not None and view.leads]
             leaders = {None if view is None else view.leader for view in (*before, *after)}
             if (
@@ -172,21 +172,21 @@ async def others_have_all(bed: Testbed, nodes: Collection[str]) -> bool:
     return False
 
 
-async def _recovered(scene: Scene, name: str, whole: Path) -> None:
+async def _recovered(context: FaultContext, name: str, whole: Path) -> None:
     """Wait for the result; if the node refused its files, restore them."""
-    bed = scene.bed
+    bed = context.bed
     refused = await _refuses(bed, name)
     if refused:
         await bed.ended(name)  # Its last lines.
-    scene.fact(
-        "files.refused" if refused else "files.accepted", name, words=list(bed.words(name)[-2:])
+    context.fact(
+        "files.refused" if refused else "files.accepted", name, words=list(bed.output(name)[-2:])
     )
-    if refused and "is an old copy" in "".join(bed.words(name)[-3:]):
+    if refused and "is an old copy" in "".join(bed.output(name)[-3:]):
         # Peers may have seen this start, and would refuse the undamaged files too.
         shutil.rmtree(whole)
         bed.wipe(name)
         await bed.start(name)
-        await change(scene, "replace", name)
+        await change(context, "replace", name)
     elif refused or name not in bed.running:
         data = bed.folder / name
         await bed.kill9(name, children=True)
@@ -202,15 +202,15 @@ async def _refuses(bed: Testbed, name: str) -> bool:
     for _ in range(round(_START_S / 0.1)):
         if name not in bed.running:
             return True
-        view = await bed.look(name)
+        view = await bed.view(name)
         if view is not None and view.ready and all(node.applied for node in view.nodes):
             return False
         await asyncio.sleep(0.1)
     return name not in bed.running
 
 
-def _fault(name: str, harm: Harm) -> Fault:
-    return Fault(name, FAMILY, damaged(harm), (1.0, 3.0), needs=frozenset({"shim"}), weight=1)
+def _fault(name: str, damage: Damage) -> Fault:
+    return Fault(name, FAMILY, damaged(damage), (1.0, 3.0), needs=frozenset({"shim"}), weight=1)
 
 
 FAULTS = (

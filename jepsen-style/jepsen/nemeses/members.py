@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from jepsen.nemeses.base import Fault, Make, Scene, Touched
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched
 from jepsen.testbed import UNUSABLE, Testbed
 
 FAMILY = "members"
@@ -25,92 +25,92 @@ _REFUSALS = 3
 
 
 @asynccontextmanager
-async def resize(scene: Scene) -> AsyncIterator[Touched]:
+async def resize(context: FaultContext) -> AsyncIterator[Touched]:
     """Add the spare nodes, and then remove as many, often the leader. Each returns with its old data."""
-    bed = scene.bed
+    bed = context.bed
     added = sorted(bed.outside)
     for name in added:
         bed.wipe(name)
         await bed.start(name)
-        await change(scene, "add", name, str(bed.members[name].listen))
+        await change(context, "add", name, str(bed.members[name].listen))
         # Not earlier, because other faults may damage as many nodes as this size allows.
         bed.outside.remove(name)
     yield {"nodes": added}
     for _ in added:
         leader, others = await bed.roles()
-        name = scene.rng.choice([leader, scene.rng.choice(others)])
-        await change(scene, "remove", name)
-        async with scene.nodes:
+        name = context.rng.choice([leader, context.rng.choice(others)])
+        await change(context, "remove", name)
+        async with context.nodes:
             await bed.kill9(name, children=True)
             bed.outside.add(name)
-        await check_refused(scene, name)
+        await check_refused(context, name)
         await bed.kill9(name, children=True)
 
 
 @asynccontextmanager
-async def demote(scene: Scene) -> AsyncIterator[Touched]:
+async def demote(context: FaultContext) -> AsyncIterator[Touched]:
     """Make a voter a learner for some time."""
-    (name,) = scene.some_nodes(1)
-    await change(scene, "demote", name)
+    (name,) = context.some_nodes(1)
+    await change(context, "demote", name)
     yield {"nodes": [name]}
-    await change(scene, "promote", name)
+    await change(context, "promote", name)
 
 
 @asynccontextmanager
-async def lost_disk(scene: Scene) -> AsyncIterator[Touched]:
+async def lost_disk(context: FaultContext) -> AsyncIterator[Touched]:
     """Delete the data of a node. It is refused until it is replaced."""
-    (name,) = scene.some_nodes(1)
-    async with scene.nodes:
-        await scene.bed.kill9(name, children=True)
-        scene.bed.wipe(name)
-        await check_refused(scene, name)
+    (name,) = context.some_nodes(1)
+    async with context.nodes:
+        await context.bed.kill9(name, children=True)
+        context.bed.wipe(name)
+        await check_refused(context, name)
     yield {"nodes": [name]}
-    await change(scene, "replace", name)
+    await change(context, "replace", name)
 
 
 @asynccontextmanager
-async def old_copy(scene: Scene) -> AsyncIterator[Touched]:
+async def old_copy(context: FaultContext) -> AsyncIterator[Touched]:
     """Set the data of a node back to an earlier copy. It is refused until it is replaced."""
-    bed, copy = scene.bed, scene.bed.root / "copy"
-    (name,) = scene.some_nodes(1)
+    bed, copy = context.bed, context.bed.root / "copy"
+    (name,) = context.some_nodes(1)
     data = bed.folder / name
-    async with scene.nodes:
+    async with context.nodes:
         await bed.kill9(name, children=True)
         bed.disks[name].lose_power()
         shutil.copytree(data, copy)
         await bed.start(name)
     yield {"nodes": [name]}
-    async with scene.nodes:
+    async with context.nodes:
         await bed.kill9(name, children=True)
         bed.wipe(name)
         copy.rename(data)
         # Nodes that have not seen a later start cannot refuse the copy.
         if _is_known_as_old(bed, name):
-            await check_refused(scene, name, UNUSABLE)
+            await check_refused(context, name, UNUSABLE)
             await bed.kill9(name, children=True)
         bed.wipe(name)
         await bed.start(name)
-    await change(scene, "replace", name)
+    await change(context, "replace", name)
 
 
-async def check_refused(scene: Scene, name: str, *returncodes: int) -> None:
+async def check_refused(context: FaultContext, name: str, *returncodes: int) -> None:
     """Run a node that the others must refuse, and check that it serves no reads.
 
     Args:
         returncodes: with which it may stop.
     """
-    await scene.bed.start(name)
-    scene.bed.excuse(name, *returncodes)
+    await context.bed.start(name)
+    context.bed.excuse(name, *returncodes)
     answers = 0
-    while answers < _REFUSALS and name in scene.bed.running:
-        answer = await scene.bed.read(name)
+    while answers < _REFUSALS and name in context.bed.running:
+        answer = await context.bed.read(name)
         answers += answer != "unreachable"
         if answer == "ok":
-            scene.fact("node.served", name)
+            context.fact("node.served", name)
         await asyncio.sleep(0.3)
 
 
-async def change(scene: Scene, action: str, name: str, *more: str) -> None:
+async def change(context: FaultContext, action: str, name: str, *more: str) -> None:
     """Change the members, and repeat the command while other faults prevent it.
 
     Raises:
@@ -119,9 +119,9 @@ async def change(scene: Scene, action: str, name: str, *more: str) -> None:
     ends_s = time.monotonic() + _CHANGE_S
     while True:
         try:
-            return await scene.bed.change_members(action, name, *more)
+            return await context.bed.change_members(action, name, *more)
         except RuntimeError as error:
-            view = await scene.bed.look(name)
+            view = await context.bed.view(name)
             is_ready = view is not None and view.ready
             # The previous attempt has succeeded, although its command failed.
             if "unknown node" in str(error) or ("has its data" in str(error) and is_ready):

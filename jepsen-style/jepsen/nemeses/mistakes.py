@@ -19,7 +19,7 @@ from coterie.client.aio import Client
 from coterie.client.rpc.retry import Policy, Request
 from coterie.errors import CoterieError
 from coterie.node.recovery import SavedFolder
-from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 from jepsen.nemeses.members import change, check_refused
 from jepsen.ports import HOST, claimed_ports
 from jepsen.testbed import UNUSABLE, NoLeaderError, Testbed
@@ -31,73 +31,73 @@ _ELECTION_S = 30.0
 
 _EVIDENCE_S = 5.0
 _CLONE_S = 8.0
-_NOWHERE = f"{HOST}:9"
+_UNREACHABLE = f"{HOST}:9"
 
 
 @asynccontextmanager
-async def live_copy(scene: Scene) -> AsyncIterator[Touched]:
+async def live_copy(context: FaultContext) -> AsyncIterator[Touched]:
     """Copy the data of a running node, and put it back later. It is refused until it is replaced."""
-    bed = scene.bed
-    async with _copied(scene) as (name, copy):
+    bed = context.bed
+    async with _copied(context) as (name, copy):
         yield {"nodes": [name]}
-        async with scene.nodes:
+        async with context.nodes:
             if not await _is_known_as_old(bed, name, copy):
                 return
             await bed.kill9(name, children=True)
             bed.wipe(name)
             copy.rename(bed.folder / name)
-            await check_refused(scene, name, UNUSABLE)
+            await check_refused(context, name, UNUSABLE)
             await bed.kill9(name, children=True)
             bed.wipe(name)
             await bed.start(name)
-    await change(scene, "replace", name)
+    await change(context, "replace", name)
 
 
 @asynccontextmanager
-async def clone(scene: Scene) -> AsyncIterator[Touched]:
+async def clone(context: FaultContext) -> AsyncIterator[Touched]:
     """Copy the data of a running node, and start it later beside the original, which must continue."""
-    bed = scene.bed
-    async with _copied(scene) as (name, copy):
+    bed = context.bed
+    async with _copied(context) as (name, copy):
         yield {"nodes": [name]}
-        async with scene.nodes:
+        async with context.nodes:
             if await _is_known_as_old(bed, name, copy):
-                await _run_clone(scene, name, copy)
+                await _run_clone(context, name, copy)
 
 
 @asynccontextmanager
-async def wrong_peers(scene: Scene) -> AsyncIterator[Touched]:
+async def wrong_peers(context: FaultContext) -> AsyncIterator[Touched]:
     """Restart a node whose `peers` are missing, incomplete, swapped or out of date."""
-    bed = scene.bed
-    name, one, other = scene.rng.sample(bed.names, 3)
+    bed = context.bed
+    name, one, other = context.rng.sample(bed.names, 3)
     at = {node: str(member.listen) for node, member in bed.members.items()}
-    peers = scene.rng.choice(
+    peers = context.rng.choice(
         [
             {},
             {one: at[one]},
             {one: at[other], other: at[one]},
-            {one: _NOWHERE, other: _NOWHERE, "gone": _NOWHERE},
+            {one: _UNREACHABLE, other: _UNREACHABLE, "gone": _UNREACHABLE},
         ]
     )
-    before = await _restart(scene, name, peers=peers)
-    await _elect_with(scene, name)
+    before = await _restart(context, name, peers=peers)
+    await _elect_with(context, name)
     yield {"nodes": [name], "peers": peers}
     bed.configure(name, before)
 
 
 @asynccontextmanager
-async def moved(scene: Scene) -> AsyncIterator[Touched]:
+async def moved(context: FaultContext) -> AsyncIterator[Touched]:
     """Move a node to another address and back, each time before or after `members update`."""
-    bed = scene.bed
-    (name,) = scene.some_nodes(1)
+    bed = context.bed
+    (name,) = context.some_nodes(1)
 
     async def move(address: str) -> None:
-        is_announced = scene.rng.random() < 0.5
+        is_announced = context.rng.random() < 0.5
         if is_announced:
-            await change(scene, "update", name, address)
-        await _restart(scene, name, listen=address)
-        await _elect_with(scene, name)
+            await change(context, "update", name, address)
+        await _restart(context, name, listen=address)
+        await _elect_with(context, name)
         if not is_announced:
-            await change(scene, "update", name, address)
+            await change(context, "update", name, address)
 
     with contextlib.ExitStack() as claims:
         (port,) = claimed_ports(1, claims)
@@ -109,56 +109,56 @@ async def moved(scene: Scene) -> AsyncIterator[Touched]:
 
 
 @asynccontextmanager
-async def init_again(scene: Scene) -> AsyncIterator[Touched]:
+async def init_again(context: FaultContext) -> AsyncIterator[Touched]:
     """Request a new cluster at a member."""
-    (name,) = scene.some_nodes(1)
+    (name,) = context.some_nodes(1)
     yield {"nodes": [name]}
-    await init_in_vain(scene, name)
+    await init_in_vain(context, name)
 
 
 @asynccontextmanager
-async def init_beside(scene: Scene) -> AsyncIterator[Touched]:
+async def init_beside(context: FaultContext) -> AsyncIterator[Touched]:
     """Request a new cluster at a node that has lost its data, while the others have theirs."""
-    (name,) = scene.some_nodes(1)
-    await _restart(scene, name, is_wiped=True)
+    (name,) = context.some_nodes(1)
+    await _restart(context, name, is_wiped=True)
     yield {"nodes": [name]}
-    await init_in_vain(scene, name)
-    await change(scene, "replace", name)
+    await init_in_vain(context, name)
+    await change(context, "replace", name)
 
 
 @asynccontextmanager
-async def settings_again(scene: Scene) -> AsyncIterator[Touched]:
+async def settings_again(context: FaultContext) -> AsyncIterator[Touched]:
     """Start a node without its data, and with the settings that founded a cluster in release 0.2.0."""
-    (name,) = scene.some_nodes(1)
-    before = await _restart(scene, name, is_wiped=True, peers={}, bootstrap=True)
-    async with scene.nodes:
-        await check_refused(scene, name)
+    (name,) = context.some_nodes(1)
+    before = await _restart(context, name, is_wiped=True, peers={}, bootstrap=True)
+    async with context.nodes:
+        await check_refused(context, name)
     yield {"nodes": [name]}
-    await change(scene, "replace", name)
-    scene.bed.configure(name, before)
+    await change(context, "replace", name)
+    context.bed.configure(name, before)
 
 
-async def init_in_vain(scene: Scene, name: str) -> None:
+async def init_in_vain(context: FaultContext, name: str) -> None:
     """Request a new cluster at a node that must refuse it; wait for a node that is starting."""
-    url, policy = scene.bed.members[name].url, Policy(attempt_ms=20_000, attempts_max=1)
-    while await scene.bed.look(name) is None:
-        if not await scene.rest(0.1):
+    url, policy = context.bed.members[name].url, Policy(attempt_ms=20_000, attempts_max=1)
+    while await context.bed.view(name) is None:
+        if not await context.rest(0.1):
             return
     try:
         async with Client(url, policy=policy, timeout_ms=20_000) as client:
             await client.call(Request("POST", "/v1/cluster/init", {}))
     except CoterieError as error:
-        scene.fact("init.refused", name, code=error.code)
+        context.fact("init.refused", name, code=error.code)
     else:
-        scene.fact("init.accepted", name)
+        context.fact("init.accepted", name)
 
 
 async def _restart(
-    scene: Scene, name: str, *, is_wiped: bool = False, **settings: object
+    context: FaultContext, name: str, *, is_wiped: bool = False, **settings: object
 ) -> dict[str, object]:
     """Restart a node with other settings, and return the previous ones."""
-    bed = scene.bed
-    async with scene.nodes:
+    bed = context.bed
+    async with context.nodes:
         await bed.kill9(name, children=True)
         if is_wiped:
             bed.wipe(name)
@@ -167,30 +167,30 @@ async def _restart(
     return before
 
 
-async def _elect_with(scene: Scene, name: str) -> None:
+async def _elect_with(context: FaultContext, name: str) -> None:
     """Kill as many other nodes as possible, first the leader, and record whether the rest elects one."""
-    bed = scene.bed
-    async with scene.nodes:
+    bed = context.bed
+    async with context.nodes:
         leader, others = await bed.roles()
         killed = [node for node in (leader, *others) if node != name][: -bed.majority + 1]
         await bed.kill9(*killed)
-        since_ns = time.monotonic_ns() - scene.recorder.began_ns
+        since_ns = time.monotonic_ns() - context.recorder.began_ns
         try:
             elected = await bed.until_leader(within_s=_ELECTION_S)
         except NoLeaderError:
             elected = None
-        scene.fact("majority.left", name, killed=killed, since_ns=since_ns, leader=elected)
+        context.fact("majority.left", name, killed=killed, since_ns=since_ns, leader=elected)
         await bed.start(*killed)
 
 
 @asynccontextmanager
-async def _copied(scene: Scene) -> AsyncIterator[tuple[str, Path]]:
+async def _copied(context: FaultContext) -> AsyncIterator[tuple[str, Path]]:
     """Yield a node and a copy of its data, like a snapshot of its volume. The node is not restarted."""
-    bed = scene.bed
-    (name,) = scene.some_nodes(1)
+    bed = context.bed
+    (name,) = context.some_nodes(1)
     with tempfile.TemporaryDirectory(dir=bed.root) as folder:
-        async with scene.nodes:
-            while not ((view := await bed.look(name)) and view.ready) and await scene.rest(0.1):
+        async with context.nodes:
+            while not ((view := await bed.view(name)) and view.ready) and await context.rest(0.1):
                 pass
             bed.pause(name)
             copy = shutil.copytree(bed.folder / name, Path(folder) / name)
@@ -217,27 +217,27 @@ async def _is_known_as_old(bed: Testbed, name: str, copy: Path) -> bool:
     return False
 
 
-async def _run_clone(scene: Scene, name: str, copy: Path) -> None:
+async def _run_clone(context: FaultContext, name: str, copy: Path) -> None:
     """Run a copy at other addresses until it stops, and check that it serves no reads."""
-    bed = scene.bed
+    bed = context.bed
 
     async def read(url: str) -> None:
         while await bed.read(name, url) != "ok":  # noqa: ASYNC110
             await asyncio.sleep(0.1)
-        scene.fact("node.served", f"the clone of {name}")
+        context.fact("node.served", f"the clone of {name}")
 
     with contextlib.ExitStack() as claims:
         http, listen = (f"{HOST}:{port}" for port in claimed_ports(2, claims))
-        words = ("--config", str(bed.folder / f"{name}.toml"), "--data", str(copy))
+        arguments = ("--config", str(bed.folder / f"{name}.toml"), "--data", str(copy))
         try:
             async with meanwhile(read(f"http://{http}")), asyncio.timeout(_CLONE_S):
-                await bed.tool("serve", *words, "--http", http, "--listen", listen)
+                await bed.tool("serve", *arguments, "--http", http, "--listen", listen)
         except TimeoutError:
             pass  # Other faults may have kept it from reaching any node.
         except RuntimeError as error:
             if f"exit code {UNUSABLE}:" not in str(error):
                 raise
-            scene.fact("clone.stopped", name)
+            context.fact("clone.stopped", name)
 
 
 def _fault(name: str, make: Make, hold_s: tuple[float, float] = (0.5, 4.0)) -> Fault:

@@ -15,91 +15,95 @@ from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from coterie.client.aio import Client
-from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 from jepsen.toxiproxy import Link, Stream
 
 FAMILY = "network"
 
 
 @asynccontextmanager
-async def _closed(scene: Scene, links: Iterable[Link], **touched: object) -> AsyncIterator[Touched]:
+async def _closed(
+    context: FaultContext, links: Iterable[Link], **touched: object
+) -> AsyncIterator[Touched]:
     """Cut or silence these links (at random) until the end of the block."""
     ways = list(links)
-    silently = scene.rng.random() < 0.5
+    silently = context.rng.random() < 0.5
     try:
-        await (scene.bed.silence if silently else scene.bed.cut)(*ways)
+        await (context.bed.silence if silently else context.bed.cut)(*ways)
         yield {
             **touched,
             "how": "silent" if silently else "cut",
             "links": [link.name for link in ways],
         }
     finally:
-        await scene.bed.mend(*ways)
+        await context.bed.repair(*ways)
 
 
 @asynccontextmanager
 async def _blocked(
-    scene: Scene, ways: Collection[tuple[str, str]], **touched: object
+    context: FaultContext, ways: Collection[tuple[str, str]], **touched: object
 ) -> AsyncIterator[Touched]:
     """Let no data pass in these directions (source, target) until the end of the block."""
-    bed = scene.bed
+    bed = context.bed
     # The source would send on the connection that the target has opened.
     back = [bed.peers[way[::-1]] for way in ways if way[::-1] not in ways]
     try:
         await bed.silence(*back, stream="downstream")
-        async with _closed(scene, [bed.peers[way] for way in ways], **touched) as closed:
+        async with _closed(context, [bed.peers[way] for way in ways], **touched) as closed:
             yield closed
     finally:
-        await bed.mend(*back)
+        await bed.repair(*back)
 
 
 @asynccontextmanager
-async def leader_alone(scene: Scene) -> AsyncIterator[Touched]:
+async def leader_alone(context: FaultContext) -> AsyncIterator[Touched]:
     """Separate the leader from all other nodes, but not from its clients."""
-    leader, others = await scene.bed.roles()
-    async with _closed(scene, scene.bed.between([leader], others), nodes=[leader]) as touched:
+    leader, others = await context.bed.roles()
+    async with _closed(context, context.bed.between([leader], others), nodes=[leader]) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def random_halves(scene: Scene) -> AsyncIterator[Touched]:
+async def random_halves(context: FaultContext) -> AsyncIterator[Touched]:
     """Separate a random minority from the majority."""
-    minority = scene.some_nodes(scene.rng.randint(1, len(scene.bed.names) - scene.bed.majority))
-    majority = [name for name in scene.bed.names if name not in minority]
-    async with _closed(scene, scene.bed.between(minority, majority), nodes=minority) as touched:
+    minority = context.some_nodes(
+        context.rng.randint(1, len(context.bed.names) - context.bed.majority)
+    )
+    majority = [name for name in context.bed.names if name not in minority]
+    async with _closed(context, context.bed.between(minority, majority), nodes=minority) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def majority_ring(scene: Scene) -> AsyncIterator[Touched]:
+async def majority_ring(context: FaultContext) -> AsyncIterator[Touched]:
     """Let every node reach a different majority. In a cluster of three, each node can only send to
     one neighbour.
     """
-    order = scene.rng.sample(scene.bed.names, len(scene.bed.names))
+    order = context.rng.sample(context.bed.names, len(context.bed.names))
     count = len(order)
     if count == 3:
         open_ways = {(order[at], order[(at + 1) % 3]) for at in range(3)}
     else:
-        reach = (scene.bed.majority - 1) // 2
+        reach = (context.bed.majority - 1) // 2
         open_ways = {
             (order[at], order[(at + step) % count])
             for at in range(count)
             for step in range(-reach, reach + 1)
             if step
         }
-    ways = [way for way in scene.bed.peers if way not in open_ways]
-    async with _blocked(scene, ways, ring=order) as touched:
+    ways = [way for way in context.bed.peers if way not in open_ways]
+    async with _blocked(context, ways, ring=order) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def bridge(scene: Scene) -> AsyncIterator[Touched]:
+async def bridge(context: FaultContext) -> AsyncIterator[Touched]:
     """Separate two halves, except for one node that reaches both."""
-    names = scene.rng.sample(scene.bed.names, len(scene.bed.names))
+    names = context.rng.sample(context.bed.names, len(context.bed.names))
     middle, rest = names[0], names[1:]
     half = len(rest) // 2
-    links = scene.bed.between(rest[:half], rest[half:])
-    async with _closed(scene, links, bridge=middle, halves=[rest[:half], rest[half:]]) as touched:
+    links = context.bed.between(rest[:half], rest[half:])
+    async with _closed(context, links, bridge=middle, halves=[rest[:half], rest[half:]]) as touched:
         yield touched
 
 
@@ -107,62 +111,62 @@ def one_way(*, out: bool, of_leader: bool) -> Make:
     """Let a node only send, or only receive."""
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        leader, others = await scene.bed.roles()
-        node = leader if of_leader else scene.rng.choice(others)
-        ways = [way for way in scene.bed.peers if node == way[0 if out else 1]]
-        async with _blocked(scene, ways, nodes=[node]) as touched:
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        leader, others = await context.bed.roles()
+        node = leader if of_leader else context.rng.choice(others)
+        ways = [way for way in context.bed.peers if node == way[0 if out else 1]]
+        async with _blocked(context, ways, nodes=[node]) as touched:
             yield touched
 
     return fault
 
 
 @asynccontextmanager
-async def one_link(scene: Scene) -> AsyncIterator[Touched]:
+async def one_link(context: FaultContext) -> AsyncIterator[Touched]:
     """Block one direction between two nodes."""
-    source, target = scene.rng.sample(scene.bed.names, 2)
-    async with _blocked(scene, [(source, target)]) as touched:
+    source, target = context.rng.sample(context.bed.names, 2)
+    async with _blocked(context, [(source, target)]) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def one_dialler(scene: Scene) -> AsyncIterator[Touched]:
+async def one_dialler(context: FaultContext) -> AsyncIterator[Touched]:
     """Let only one node of each pair connect to the other one, as a firewall does."""
-    pairs = itertools.combinations(scene.bed.names, 2)
-    links = [scene.rng.choice(scene.bed.between([one], [other])) for one, other in pairs]
-    async with _closed(scene, links) as touched:
+    pairs = itertools.combinations(context.bed.names, 2)
+    links = [context.rng.choice(context.bed.between([one], [other])) for one, other in pairs]
+    async with _closed(context, links) as touched:
         yield touched
 
 
 @asynccontextmanager
-async def flapping(scene: Scene) -> AsyncIterator[Touched]:
+async def flapping(context: FaultContext) -> AsyncIterator[Touched]:
     """Interrupt and restore the links of one node repeatedly."""
-    node = scene.rng.choice(scene.bed.names)
-    links = scene.bed.between([node], [name for name in scene.bed.names if name != node])
-    lengths = [(scene.seconds(0.1, 1.5), scene.seconds(0.1, 1.0)) for _ in range(100)]
+    node = context.rng.choice(context.bed.names)
+    links = context.bed.between([node], [name for name in context.bed.names if name != node])
+    lengths = [(context.seconds(0.1, 1.5), context.seconds(0.1, 1.0)) for _ in range(100)]
 
     async def flap() -> None:
         for closed_s, open_s in lengths:
-            await scene.bed.cut(*links)
+            await context.bed.cut(*links)
             await asyncio.sleep(closed_s)
-            await scene.bed.mend(*links)
+            await context.bed.repair(*links)
             await asyncio.sleep(open_s)
 
     try:
         async with meanwhile(flap()):
             yield {"nodes": [node], "links": [link.name for link in links]}
     finally:
-        await scene.bed.mend(*links)
+        await context.bed.repair(*links)
 
 
 @asynccontextmanager
-async def lagging_follower(scene: Scene) -> AsyncIterator[Touched]:
+async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
     """Separate a follower until it needs a snapshot, and then slow its links down, while large writes
     cause new snapshots all the time.
     """
-    bed = scene.bed
+    bed = context.bed
     leader, others = await bed.roles()
-    node = scene.rng.choice(others)
+    node = context.rng.choice(others)
     links = [bed.peers[name, node] for name in bed.names if name != node]
     async with Client(
         [bed.members[name].url for name in (leader, *others)], timeout_ms=60_000
@@ -175,12 +179,12 @@ async def lagging_follower(scene: Scene) -> AsyncIterator[Touched]:
 
         try:
             async with meanwhile(write()):
-                async with isolated(scene, node):
-                    await scene.rest(scene.seconds(2.0, 4.0))
+                async with isolated(context, node):
+                    await context.rest(context.seconds(2.0, 4.0))
                 await bed.poison("bandwidth", *links, stream="upstream", rate=1_000)
                 yield {"nodes": [node]}
         finally:
-            await bed.mend(*links)
+            await bed.repair(*links)
             await tube.purge()
 
 
@@ -193,14 +197,14 @@ def poisoned(kind: str, ranges: dict[str, tuple[int, int]], *, share: float = 1.
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        bed = scene.bed
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        bed = context.bed
         everywhere = [*bed.peers.values(), *bed.clients.values()]
-        links = list(bed.peers.values()) if scene.rng.random() < 0.7 else everywhere
+        links = list(bed.peers.values()) if context.rng.random() < 0.7 else everywhere
         if share < 1.0:
-            links = scene.rng.sample(links, max(1, round(len(links) * share)))
-        attributes = {name: scene.rng.randint(*ends) for name, ends in ranges.items()}
-        streams: list[Stream] = scene.rng.choice(
+            links = context.rng.sample(links, max(1, round(len(links) * share)))
+        attributes = {name: context.rng.randint(*ends) for name, ends in ranges.items()}
+        streams: list[Stream] = context.rng.choice(
             [["upstream"], ["downstream"], ["upstream", "downstream"]]
         )
         try:
@@ -212,7 +216,7 @@ def poisoned(kind: str, ranges: dict[str, tuple[int, int]], *, share: float = 1.
                 **attributes,
             }
         finally:
-            await bed.mend(*links)
+            await bed.repair(*links)
 
     return fault
 
@@ -227,10 +231,10 @@ def _fault(
     return Fault(name, FAMILY, make, hold_s, weight=weight)
 
 
-def isolated(scene: Scene, *nodes: str) -> AbstractAsyncContextManager[Touched]:
+def isolated(context: FaultContext, *nodes: str) -> AbstractAsyncContextManager[Touched]:
     """Separate some nodes from all others; used by faults of other families."""
-    others = [name for name in scene.bed.names if name not in nodes]
-    return _closed(scene, scene.bed.between(nodes, others), nodes=list(nodes))
+    others = [name for name in context.bed.names if name not in nodes]
+    return _closed(context, context.bed.between(nodes, others), nodes=list(nodes))
 
 
 FAULTS = (

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from jepsen.nemeses.base import Fault, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Touched, meanwhile
 from jepsen.testbed import Testbed
 from jepsen.versions import LATER, copy_with
 
@@ -17,11 +17,13 @@ FAMILY = "operations"
 
 
 @asynccontextmanager
-async def hand_over_loop(scene: Scene) -> AsyncIterator[Touched]:
+async def hand_over_loop(context: FaultContext) -> AsyncIterator[Touched]:
     """Transfer leadership to random nodes several times a second, requested at random nodes."""
-    bed = scene.bed
-    asks = [(scene.rng.choice(bed.names), scene.rng.choice([None, *bed.names])) for _ in range(500)]
-    pauses = [scene.seconds(0.02, 1.0) for _ in asks]
+    bed = context.bed
+    asks = [
+        (context.rng.choice(bed.names), context.rng.choice([None, *bed.names])) for _ in range(500)
+    ]
+    pauses = [context.seconds(0.02, 1.0) for _ in asks]
 
     async def hand_over() -> None:
         for (node, to), pause_s in zip(asks, pauses, strict=True):
@@ -33,16 +35,16 @@ async def hand_over_loop(scene: Scene) -> AsyncIterator[Touched]:
 
 
 @asynccontextmanager
-async def hand_over_and_kill(scene: Scene) -> AsyncIterator[Touched]:
+async def hand_over_and_kill(context: FaultContext) -> AsyncIterator[Touched]:
     """Kill the target or the old leader during a transfer of leadership."""
-    bed = scene.bed
-    async with scene.nodes:
+    bed = context.bed
+    async with context.nodes:
         leader, others = await bed.roles()
-        target = scene.rng.choice(others)
-        victim = scene.rng.choice([leader, target])
+        target = context.rng.choice(others)
+        victim = context.rng.choice([leader, target])
         asked = asyncio.create_task(bed.transfer(leader, target))
         try:
-            await asyncio.sleep(scene.seconds(0.0, 0.05))
+            await asyncio.sleep(context.seconds(0.0, 0.05))
             await bed.kill9(victim)
             yield {"nodes": [victim], "to": target, "leader": victim == leader}
         finally:
@@ -51,16 +53,16 @@ async def hand_over_and_kill(scene: Scene) -> AsyncIterator[Touched]:
 
 
 @asynccontextmanager
-async def rolling_restart(scene: Scene) -> AsyncIterator[Touched]:
+async def rolling_restart(context: FaultContext) -> AsyncIterator[Touched]:
     """Stop (SIGTERM) and start every node in turn, as during an upgrade."""
-    bed = scene.bed
-    order = scene.rng.sample(bed.names, len(bed.names))
+    bed = context.bed
+    order = context.rng.sample(bed.names, len(bed.names))
 
     async def roll() -> None:
         for name in order:
             await _restart(bed, name)
 
-    async with scene.nodes:
+    async with context.nodes:
         try:
             async with meanwhile(roll()):
                 yield {"nodes": order}
@@ -69,10 +71,10 @@ async def rolling_restart(scene: Scene) -> AsyncIterator[Touched]:
 
 
 @asynccontextmanager
-async def rolling_upgrade(scene: Scene) -> AsyncIterator[Touched]:
+async def rolling_upgrade(context: FaultContext) -> AsyncIterator[Touched]:
     """Install a later version with a new feature level on one node after the other, and go back."""
-    bed = scene.bed
-    order = scene.rng.sample(bed.names, len(bed.names))
+    bed = context.bed
+    order = context.rng.sample(bed.names, len(bed.names))
     if bed.later is None:
         bed.later = await asyncio.to_thread(copy_with, bed.folder / "later", LATER)
 
@@ -84,7 +86,7 @@ async def rolling_upgrade(scene: Scene) -> AsyncIterator[Touched]:
             bed.upgraded.remove(name)
             await _restart(bed, name)
 
-    async with scene.nodes:
+    async with context.nodes:
         try:
             async with meanwhile(roll()):
                 yield {"nodes": order}
@@ -100,7 +102,7 @@ async def _restart(bed: Testbed, name: str) -> None:
     await bed.terminate(name)
     await bed.start(name)
     for _ in range(50):
-        view = await bed.look(name)
+        view = await bed.view(name)
         if view is not None and view.ready:
             break
         await asyncio.sleep(0.1)

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile
+from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 
 FAMILY = "processes"
 
@@ -20,33 +20,33 @@ def killed(who: str) -> Make:
     """
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        async with scene.nodes:
-            leader, _ = await scene.bed.roles()
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        async with context.nodes:
+            leader, _ = await context.bed.roles()
             match who:
                 case "one":
-                    nodes = scene.some_nodes(1)
+                    nodes = context.some_nodes(1)
                 case "leader":
                     nodes = [leader]
                 case "majority":
-                    nodes = scene.some_nodes(scene.bed.majority)
+                    nodes = context.some_nodes(context.bed.majority)
                 case _:
-                    nodes = list(scene.bed.names)
+                    nodes = list(context.bed.names)
             try:
-                await scene.bed.kill9(*nodes)
+                await context.bed.kill9(*nodes)
                 yield {"nodes": nodes, "leader": leader in nodes}
             finally:
-                await scene.bed.start(*nodes)
+                await context.bed.start(*nodes)
 
     return fault
 
 
 @asynccontextmanager
-async def restart_storm(scene: Scene) -> AsyncIterator[Touched]:
+async def restart_storm(context: FaultContext) -> AsyncIterator[Touched]:
     """Kill one node after another and restart it immediately, before the previous one is ready."""
-    bed = scene.bed
-    order = [scene.rng.choice(bed.names) for _ in range(200)]
-    pauses = [scene.seconds(0.05, 1.2) for _ in order]
+    bed = context.bed
+    order = [context.rng.choice(bed.names) for _ in range(200)]
+    pauses = [context.seconds(0.05, 1.2) for _ in order]
 
     async def storm() -> None:
         for name, pause_s in zip(order, pauses, strict=True):
@@ -54,7 +54,7 @@ async def restart_storm(scene: Scene) -> AsyncIterator[Touched]:
             await bed.start(name)
             await asyncio.sleep(pause_s)
 
-    async with scene.nodes:
+    async with context.nodes:
         try:
             async with meanwhile(storm()):
                 yield {"nodes": list(bed.names)}
@@ -66,46 +66,46 @@ def paused(who: str) -> Make:
     """Suspend the leader, a follower or a majority by SIGSTOP, and resume them at the end."""
 
     @asynccontextmanager
-    async def fault(scene: Scene) -> AsyncIterator[Touched]:
-        async with scene.nodes:
-            leader, others = await scene.bed.roles()
+    async def fault(context: FaultContext) -> AsyncIterator[Touched]:
+        async with context.nodes:
+            leader, others = await context.bed.roles()
             match who:
                 case "leader":
                     nodes = [leader]
                 case "follower":
-                    nodes = [scene.rng.choice(others)]
+                    nodes = [context.rng.choice(others)]
                 case "majority":
-                    nodes = scene.some_nodes(scene.bed.majority)
+                    nodes = context.some_nodes(context.bed.majority)
                 case _:
-                    nodes = list(scene.bed.names)
+                    nodes = list(context.bed.names)
             try:
-                scene.bed.pause(*nodes)
+                context.bed.pause(*nodes)
                 yield {"nodes": nodes}
             finally:
-                scene.bed.resume(*nodes)
+                context.bed.resume(*nodes)
 
     return fault
 
 
 @asynccontextmanager
-async def stuttering_leader(scene: Scene) -> AsyncIterator[Touched]:
+async def stuttering_leader(context: FaultContext) -> AsyncIterator[Touched]:
     """Suspend and resume the first leader repeatedly, each time for about an election timeout."""
-    leader, _ = await scene.bed.roles()
-    lengths = [(scene.seconds(0.1, 1.2), scene.seconds(0.05, 0.5)) for _ in range(200)]
+    leader, _ = await context.bed.roles()
+    lengths = [(context.seconds(0.1, 1.2), context.seconds(0.05, 0.5)) for _ in range(200)]
 
     async def stutter() -> None:
         for still_s, going_s in lengths:
-            scene.bed.pause(leader)
+            context.bed.pause(leader)
             await asyncio.sleep(still_s)
-            scene.bed.resume(leader)
+            context.bed.resume(leader)
             await asyncio.sleep(going_s)
 
-    async with scene.nodes:
+    async with context.nodes:
         try:
             async with meanwhile(stutter()):
                 yield {"nodes": [leader]}
         finally:
-            scene.bed.resume(leader)
+            context.bed.resume(leader)
 
 
 FAULTS = (

@@ -47,9 +47,9 @@ class NodeClock:
     def prepare(self) -> None:
         """Create the file with the correct time."""
         self._file.parent.mkdir(parents=True, exist_ok=True)
-        self.behave()
+        self.reset_faults()
 
-    def behave(self) -> None:
+    def reset_faults(self) -> None:
         """Correct the wall clock. The monotonic clock keeps the rate of its process."""
         self.set_wall(offset_s=0)
 
@@ -70,7 +70,7 @@ class NodeClock:
 
     def environ(self) -> dict[str, str]:
         """Return the environment variables for a new process, in addition to LD_PRELOAD."""
-        self.behave()
+        self.reset_faults()
         environ = {
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
             "FAKETIME_CACHE_DURATION": "1",

@@ -143,7 +143,7 @@ class NodeDisk:
 
     # Errors, from now on.
 
-    def behave(self) -> None:
+    def reset_faults(self) -> None:
         """End all errors; the process is no longer killed."""
         self.end_nowhere()
         self._order()

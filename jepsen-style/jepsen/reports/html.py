@@ -14,8 +14,16 @@ from jepsen.history import Line
 from jepsen.reports import figures, lanes, results, timeline
 from jepsen.reports.facts import Facts
 from jepsen.reports.figures import Fault, Span
+from jepsen.reports.formatting import (
+    count_of,
+    date_of,
+    escape,
+    length_of,
+    script_json,
+    shown,
+    time_of,
+)
 from jepsen.reports.results import Results
-from jepsen.reports.words import count_of, date_of, escape, length_of, script_json, shown, time_of
 from jepsen.verdicts import Verdict
 
 ASSETS = Path(__file__).parent
@@ -235,12 +243,12 @@ def _outages(facts: Facts) -> str:
     ticks = []
     for ns in range(0, round(end_ms * 1e6) + 1, step):
         at = left + ns / 1e6 * width / end_ms
-        words, anchor = (length_of(ns / 1e6) if ns else "0"), "middle"
-        if at + 3.5 * len(words) > left + width:
+        caption, anchor = (length_of(ns / 1e6) if ns else "0"), "middle"
+        if at + 3.5 * len(caption) > left + width:
             anchor = "end"
         ticks.append(
             f'<path class="grid" d="M{at:.1f},6V{6 + height}"/><text class="tick" x="{at:.1f}" '
-            f'y="{height + 24}" text-anchor="{anchor}">{words}</text>'
+            f'y="{height + 24}" text-anchor="{anchor}">{caption}</text>'
         )
     for share in (0.0, 0.5, 0.9, 1.0):
         y = 6 + height * (1 - share)

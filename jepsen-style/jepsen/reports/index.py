@@ -11,9 +11,9 @@ from urllib.parse import quote
 import msgspec
 
 from jepsen.reports import results
+from jepsen.reports.formatting import count_of, date_of, escape, length_of
 from jepsen.reports.html import HEADLINES, document
 from jepsen.reports.results import Results
-from jepsen.reports.words import count_of, date_of, escape, length_of
 
 NAMES = ("report.html", "results.json", "junit.xml", "history.jsonl")
 RANK = {"violated": 0, "undecided": 1, "passed": 2}
@@ -111,10 +111,10 @@ def _dead_row(name: str, files: list[str], reason: str) -> str:
     )
 
 
-def _main_link(name: str, files: list[str], words: str) -> str:
+def _main_link(name: str, files: list[str], caption: str) -> str:
     if "report.html" not in files:
-        return escape(words)
-    return f'<a href="{_href(name, "report.html")}">{escape(words)}</a>'
+        return escape(caption)
+    return f'<a href="{_href(name, "report.html")}">{escape(caption)}</a>'
 
 
 def _links(name: str, files: list[str]) -> str:

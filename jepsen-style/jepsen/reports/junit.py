@@ -50,7 +50,7 @@ def write(file: Path, verdicts: Sequence[Verdict], facts: Facts) -> None:
         if not verdict.passed:
             kind = "violated" if verdict.valid is False else "undecided"
             failure = ET.SubElement(case, "failure", type=kind, message=_plain(verdict.summary))
-            failure.text = _plain(_told(verdict, facts))
+            failure.text = _plain(_describe(verdict, facts))
         else:
             ET.SubElement(case, "system-out").text = _plain(verdict.summary)
     if facts.trouble:
@@ -63,7 +63,7 @@ def write(file: Path, verdicts: Sequence[Verdict], facts: Facts) -> None:
     ET.ElementTree(suites).write(file, encoding="utf-8", xml_declaration=True)
 
 
-def _told(verdict: Verdict, facts: Facts) -> str:
+def _describe(verdict: Verdict, facts: Facts) -> str:
     """Return the counterexample, with one line of text per line of the history, and the command to
     repeat it.
     """

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from jepsen.history import Line, Type
 from jepsen.reports.figures import Fault, Span
-from jepsen.reports.words import escape, shown, time_of
+from jepsen.reports.formatting import escape, shown, time_of
 
 SPANS_MAX = 24
 WIDTH = 1160
@@ -72,12 +72,12 @@ def draw(spans: Sequence[Span], faults: Sequence[Fault], remarks: Sequence[Line]
     bottom = top + LANE * len(processes)
     for place, (_, ns) in enumerate(events):
         x = LEFT + step * (place + 0.5)
-        words = time_of(ns)
+        caption = time_of(ns)
         # Adjacent labels are on two levels if they would overlap.
-        y = 12 if place % 2 == 0 or step > 7 * len(words) else 24
+        y = 12 if place % 2 == 0 or step > 7 * len(caption) else 24
         parts.append(
             f'<path class="grid" d="M{x:.1f},{HEAD - 6}V{bottom}"/>'
-            f'<text class="tick" x="{x:.1f}" y="{y}" text-anchor="middle">{words}</text>'
+            f'<text class="tick" x="{x:.1f}" y="{y}" text-anchor="middle">{caption}</text>'
         )
     for lane, process in enumerate(processes):
         y = top + lane * LANE
@@ -104,11 +104,11 @@ def _remarks(lines: Sequence[Line], column: dict[int, int], step: float, top: fl
         x = LEFT + step * (column[line.index] + 0.5)
         following = lines[place + 1] if place + 1 < len(lines) else None
         end = WIDTH - 12 if following is None else LEFT + step * (column[following.index] + 0.5)
-        words = " ".join(filter(None, (line.f, line.key, shown(line.value, 160))))
+        caption = " ".join(filter(None, (line.f, line.key, shown(line.value, 160))))
         letters = max(3, int((end - x) / 6.4))
-        short = words if len(words) <= letters else f"{words[: letters - 1]}…"
+        short = caption if len(caption) <= letters else f"{caption[: letters - 1]}…"
         parts.append(
-            f"<g><title>{escape(words)}</title>"
+            f"<g><title>{escape(caption)}</title>"
             f'<text class="words" x="{x:.1f}" y="{top + 11}">{escape(short)}</text>'
             f'<circle class="seen" cx="{x:.1f}" cy="{top + 26}" r="6"/></g>'
         )
@@ -132,23 +132,23 @@ def _bar(span: Span, following: Span | None, column: dict[int, int], step: float
     room = (
         WIDTH - 12 if following is None else LEFT + step * (column[following.start.index] + 0.5)
     ) - left
-    words = told(span)
+    caption = describe(span)
     letters = max(3, int(room / 6.4))
-    short = words if len(words) <= letters else f"{words[: letters - 1]}…"
+    short = caption if len(caption) <= letters else f"{caption[: letters - 1]}…"
     end = (
         f' data-open="1" class="bar {span.outcome} open"'
         if is_open
         else (f' class="bar {span.outcome}"')
     )
     return (
-        f"<g><title>{escape(words)}</title>"
+        f"<g><title>{escape(caption)}</title>"
         f'<text class="words" x="{left:.1f}" y="{y + 11}">{escape(short)}</text>'
         f'<rect{end} x="{left:.1f}" y="{y + 16}" width="{max(right - left, 3):.1f}" '
         f'height="{BAR}" rx="3"/></g>'
     )
 
 
-def told(span: Span) -> str:
+def describe(span: Span) -> str:
     """Return an operation as one line of text: `acquire orders wait_ms=0 → token=7`."""
     start, end = span.start, span.end
     asked = " ".join(filter(None, (start.f, start.key, shown(start.value, 160))))
@@ -179,11 +179,11 @@ def _fault_lane(
 
     for fault in faults:
         left, right = x(fault.begin_ns), x(fault.end_ns)
-        words = f"{fault.f} {shown(fault.what, 80)}"
+        caption = f"{fault.f} {shown(fault.what, 80)}"
         letters = max(1, int((right - left) / 6.2))
-        short = words if len(words) <= letters else f"{words[: letters - 1]}…"
+        short = caption if len(caption) <= letters else f"{caption[: letters - 1]}…"
         parts.append(
-            f"<g><title>{escape(words)}</title>"
+            f"<g><title>{escape(caption)}</title>"
             f'<rect class="under" x="{left:.1f}" y="{top}" width="{max(right - left, 3):.1f}" '
             f'height="18" rx="3"/>'
             f'<text class="words" x="{left + 4:.1f}" y="{top + 13}">{escape(short)}</text></g>'

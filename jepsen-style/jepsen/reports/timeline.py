@@ -17,7 +17,7 @@ from jepsen.history import Type
 from jepsen.reports import figures
 from jepsen.reports.facts import Facts
 from jepsen.reports.figures import Fault, Span
-from jepsen.reports.words import count_of, escape, length_of, shown
+from jepsen.reports.formatting import count_of, escape, length_of, shown
 
 WIDTH = 1160
 LEFT = 152
@@ -193,13 +193,13 @@ def _leaders(facts: Facts, nodes: list[str], scale: _Scale, top: float) -> str:
             f'<rect class="node{place % NODE_COLOURS}" x="{left:g}" y="2" '
             f'width="{max(right - left, 0.5):g}" height="{LEADER_HEIGHT - 4}"/>'
         )
-        words = f"{each.node} · {each.term}"
+        caption = f"{each.node} · {each.term}"
         # Hidden if it does not fit; the script shows it when zooming makes its bar wide enough.
-        hidden = "" if right - left > 6.6 * len(words) + 8 else ' hidden="hidden"'
+        hidden = "" if right - left > 6.6 * len(caption) + 8 else ' hidden="hidden"'
         labels.append(
             f'<text class="term" x="{LEFT + (left + right) / 2:g}" y="{top + 15:g}" '
             f'text-anchor="middle" data-from="{left:g}" data-to="{right:g}"'
-            f"{hidden}>{escape(words)}</text>"
+            f"{hidden}>{escape(caption)}</text>"
         )
     return (
         _pane(top, LEADER_HEIGHT, "".join(bars), name="leaders")
@@ -348,9 +348,9 @@ def legend(spans: Sequence[Span]) -> str:
         Type.INFO: "info: unknown",
     }
     entries = []
-    for outcome, words in outcomes.items():
+    for outcome, caption in outcomes.items():
         count = sum(span.outcome is outcome for span in spans)
         entries.append(
-            f'<li><i class="key {outcome}"></i>{escape(words)} <b>{count_of(count)}</b></li>'
+            f'<li><i class="key {outcome}"></i>{escape(caption)} <b>{count_of(count)}</b></li>'
         )
     return f'<ul class="legend">{"".join(entries)}</ul>'

@@ -20,8 +20,8 @@ from typing import Any
 from jepsen.simulation.plan import Plan
 from jepsen.simulation.run import GuardedBuilder
 from jepsen.simulation.world import Builder
+from jepsen.zoo.bug import Simulated
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import Simulated
 
 Change = Callable[[Plan], Plan]
 

@@ -39,34 +39,34 @@ class Pause:
 class Ask:
     """An effect: send a request to a node, and wait for the reply.
 
-    `patience_us`: disconnect after this time.
+    `timeout_us`: disconnect after this time.
     """
 
     host: Host
     what: Command | str
     key: str | None = None
     timeout_ms: int = 3_000
-    patience_us: int | None = None
+    timeout_us: int | None = None
 
 
 T = TypeVar("T")
 Effect = Pause | Ask | Until
-Story = Generator[Effect, Any, None]
+Script = Generator[Effect, Any, None]
 Part = Generator[Effect, Any, Any]
 
 
 class Task:
     """Runs a generator of effects, and sends it their results."""
 
-    def __init__(self, world: World, story: Story, lane: int) -> None:
+    def __init__(self, world: World, script: Script, lane: int) -> None:
         self._world = world
-        self._story = story
+        self._script = script
         self._lane = lane
         self._resume(None)
 
     def _resume(self, value: Any) -> None:
         try:
-            effect = self._story.send(value)
+            effect = self._script.send(value)
         except StopIteration:
             return
         if isinstance(effect, Pause):
@@ -107,14 +107,14 @@ class Task:
         if not ask.host.ask(call):
             world.after(1 * MS, on_done, None, lane=self._lane)
             return
-        if ask.patience_us is not None:
+        if ask.timeout_us is not None:
 
             def abandon() -> None:
                 if not is_done:
                     ask.host.abandon(call)
                     on_done(None)
 
-            world.after(ask.patience_us, abandon, lane=self._lane)
+            world.after(ask.timeout_us, abandon, lane=self._lane)
 
 
 class Client:
@@ -131,11 +131,11 @@ class Client:
         self._turns = [workload.turn for workload in workloads if workload.turn is not None]
         self.name = f"c{number}"
         self.lane = 50 + number
-        self.rng = world.lots(f"client {number}")
+        self.rng = world.rng_for(f"client {number}")
         self.home = self.rng.choice(world.names)
         self.is_stopped = False
         self._keys = 0
-        self.sdk = SdkClient(world, world.lots(f"sdk {number}"), self.lane, self._key)
+        self.sdk = SdkClient(world, world.rng_for(f"sdk {number}"), self.lane, self._key)
         Task(world, self._live(), self.lane)
 
     def stop(self) -> None:
@@ -154,7 +154,7 @@ class Client:
         self._keys += 1
         return f"{self.name}-{self._keys}"
 
-    def call(self, command: Command, *, patience_us: int | None = None) -> Part:
+    def call(self, command: Command, *, timeout_us: int | None = None) -> Part:
         """Send a request until there is an outcome, with one key, perhaps to several nodes.
 
         Returns:
@@ -164,7 +164,7 @@ class Client:
         key = self._key() if rng.random() < self.world.plan.key_share else None
         timeout_ms = rng.choice((300, 1_000, 3_000))
         for attempt in range(30):
-            reply = yield Ask(self.host(), command, key, timeout_ms, patience_us)
+            reply = yield Ask(self.host(), command, key, timeout_ms, timeout_us)
             if isinstance(reply, RequestAnswered):
                 return reply.outcome
             if self.is_stopped:
@@ -173,7 +173,7 @@ class Client:
                 error: CoterieError = reply.error
                 if not error.definite and key is None:
                     return None  # Without a key, a repeat could be executed twice.
-            elif key is None or patience_us is not None:
+            elif key is None or timeout_us is not None:
                 return None
             # The request was refused, or its outcome is unknown. Another node may respond.
             if rng.random() < 0.6:
@@ -187,7 +187,7 @@ class Client:
 
     # ---- operations ---------------------------------------------------------------------------
 
-    def _live(self) -> Story:
+    def _live(self) -> Script:
         rng = self.rng
         yield Pause(rng.randrange(500 * MS))
         while not self.is_stopped:
@@ -264,7 +264,7 @@ class Session:
         if isinstance(outcome, (SessionExpired, SessionNotFound)):
             self.is_over = True
 
-    def keep(self) -> Story:
+    def keep(self) -> Script:
         """Renew the session after each third of its TTL."""
         client, lease = self.client, self._lease
         for _ in range(self._renewals):
@@ -308,9 +308,9 @@ class Probe:
         self._world = world
         self.host = host
         self._rng = rng
-        Task(world, self._story(), 90)
+        Task(world, self._script(), 90)
 
-    def _story(self) -> Story:
+    def _script(self) -> Script:
         number = 0
         while not self.is_answered:
             number += 1

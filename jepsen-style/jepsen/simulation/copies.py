@@ -21,7 +21,7 @@ class OldCopy:
 
     def __init__(self, host: Host) -> None:
         assert host.replica is not None
-        self.disk = host.disk.copy(host.world.lots(f"copy {host.identity} {host.world.now_us}"))
+        self.disk = host.disk.copy(host.world.rng_for(f"copy {host.identity} {host.world.now_us}"))
         self.disk.crash(power=False)
         self.is_in_use = False
         self._world = host.world

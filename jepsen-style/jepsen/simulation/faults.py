@@ -23,7 +23,7 @@ Fault = Callable[[World, random.Random], Nemesis]
 
 def run(world: World, until_us: int, faults: Mapping[str, Fault]) -> Nemesis:
     """Run random faults with the weights of the plan until the time is over."""
-    rng = world.lots("faults")
+    rng = world.rng_for("faults")
     names = sorted(world.plan.faults)
     weights = [world.plan.faults[name] for name in names]
     if not names:
@@ -39,7 +39,7 @@ def run(world: World, until_us: int, faults: Mapping[str, Fault]) -> Nemesis:
 
 def heal(world: World) -> None:
     """End all faults, and start all nodes that can start."""
-    world.network.mend_all()
+    world.network.repair_all()
     for host in world.hosts.values():
         disk = host.disk
         disk.fail_before = 0.0
@@ -169,7 +169,7 @@ def slow_disk(world: World, rng: random.Random) -> Nemesis:
     host = victim(world, rng)
     most_us = rng.choice((20 * MS, 200 * MS, 700 * MS))
     host.sync_us = (most_us // 4, most_us)
-    world.say(host.name, f"has a slow disk, up to {most_us // 1000} ms per sync")
+    world.log(host.name, f"has a slow disk, up to {most_us // 1000} ms per sync")
     yield rng.randrange(200 * MS, 3 * SECOND)
     host.sync_us = (20, 400)
 
@@ -181,11 +181,11 @@ def wrong_clock(world: World, rng: random.Random) -> Nemesis:
     for host in hosts:
         host.wall_ahead_ms = ahead_ms
     names = ", ".join(host.name for host in hosts)
-    world.say("clocks", f"{names}: off by {ahead_ms / 1000:+.0f} s")
+    world.log("clocks", f"{names}: off by {ahead_ms / 1000:+.0f} s")
     yield rng.randrange(100 * MS, 3 * SECOND)
     for host in hosts:
         host.wall_ahead_ms = 0
-    world.say("clocks", f"{names}: correct again")
+    world.log("clocks", f"{names}: correct again")
 
 
 def stall(world: World, rng: random.Random) -> Nemesis:
@@ -195,7 +195,7 @@ def stall(world: World, rng: random.Random) -> Nemesis:
         return
     stall_us = rng.randrange(SECOND, 4 * SECOND)
     leader.sync_us = (stall_us, stall_us)
-    world.say(leader.name, f"has a disk that takes {stall_us / 1e6:.3f} s")
+    world.log(leader.name, f"has a disk that takes {stall_us / 1e6:.3f} s")
     yield rng.randrange(50 * MS, stall_us)
     leader.sync_us = (20, 400)
     leader.kill(power=_power(world, rng))
@@ -218,7 +218,7 @@ def cut_install(world: World, rng: random.Random) -> Nemesis:
         return
     host = world.hosts[rng.choice([name for name in world.names if name != leader.name])]
     cuts = [(a, b) for a, b in _pairs(world) if host.name in (a, b)]
-    world.say("network", f"{host.name} is disconnected until it needs a snapshot")
+    world.log("network", f"{host.name} is disconnected until it needs a snapshot")
     for a, b in cuts:
         world.network.cut(a, b)
 
@@ -230,7 +230,7 @@ def cut_install(world: World, rng: random.Random) -> Nemesis:
 
     yield from _await(world, 5_000, is_behind)
     for a, b in cuts:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def sick_disk(world: World, rng: random.Random) -> Nemesis:
@@ -240,7 +240,7 @@ def sick_disk(world: World, rng: random.Random) -> Nemesis:
         return
     kind = rng.choice(("full", "write_fails", "sync_fails"))
     setattr(host.disk, kind, True)
-    world.say(host.name, f"has a failing disk: {kind}")
+    world.log(host.name, f"has a failing disk: {kind}")
     yield rng.randrange(100 * MS, SECOND)
     setattr(host.disk, kind, False)
 
@@ -275,7 +275,7 @@ def flip(world: World, rng: random.Random, prefix: str = "") -> Nemesis:
         return
     host.is_flip_at_end = host.disk.is_of_last_write(*host.flipped)
     world.count("flips")
-    world.say(host.name, f"has a bit flipped in {host.flipped[0]} at byte {host.flipped[1]}")
+    world.log(host.name, f"has a bit flipped in {host.flipped[0]} at byte {host.flipped[1]}")
     yield down_us(rng)
     host.start()
 
@@ -297,7 +297,7 @@ def transfer(world: World, rng: random.Random) -> Nemesis:
 
     if host.is_up:
         world.count("hand-overs asked")
-        world.say(host.name, f"is asked to transfer leadership to {to}")
+        world.log(host.name, f"is asked to transfer leadership to {to}")
         host.post("transfer", to, on_reply)
     yield 0
 
@@ -309,7 +309,7 @@ def hand_over(world: World, rng: random.Random) -> Nemesis:
         return
     to = rng.choice([name for name in world.names if name != leader.name])
     world.count("hand-overs asked")
-    world.say(leader.name, f"is asked to transfer leadership to {to}")
+    world.log(leader.name, f"is asked to transfer leadership to {to}")
 
     def on_reply(reply: RequestAnswered | RequestFailed) -> None:
         if isinstance(reply, RequestAnswered):
@@ -351,7 +351,7 @@ def partition(world: World, rng: random.Random) -> Nemesis:
     else:
         left = set(names[: rng.randrange(1, len(names))])
         cuts = [(a, b) for a, b in _pairs(world) if (a in left) != (b in left)]
-    world.say("network", f"partition ({kind}): {_show(cuts)}")
+    world.log("network", f"partition ({kind}): {_show(cuts)}")
     yield from _cut_for_a_while(world, rng, cuts)
 
 
@@ -360,9 +360,9 @@ def _cut_for_a_while(world: World, rng: random.Random, cuts: list[tuple[str, str
     for a, b in cuts:
         world.network.cut(a, b)
     yield rng.randrange(200 * MS, 4 * SECOND)
-    world.say("network", f"restored: {_show(cuts)}")
+    world.log("network", f"restored: {_show(cuts)}")
     for a, b in cuts:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def one_way(world: World, rng: random.Random) -> Nemesis:
@@ -376,7 +376,7 @@ def one_way(world: World, rng: random.Random) -> Nemesis:
     else:
         pairs = _pairs(world)
         cuts = rng.sample(pairs, rng.randrange(1, len(pairs) // 2 + 1))
-    world.say("network", f"one-way cut: {_show(cuts)}")
+    world.log("network", f"one-way cut: {_show(cuts)}")
     yield from _cut_for_a_while(world, rng, cuts)
 
 
@@ -387,13 +387,13 @@ def away(world: World, rng: random.Random) -> Nemesis:
         return
     gone = rng.choice([name for name in world.names if name != leader.name])
     cuts = [(a, b) for a, b in _pairs(world) if gone in (a, b)]
-    world.say("network", f"{gone} is disconnected")
+    world.log("network", f"{gone} is disconnected")
     for a, b in cuts:
         world.network.cut(a, b)
     yield rng.randrange(SECOND, 2_500 * MS)
-    world.say("network", f"{gone} is connected again")
+    world.log("network", f"{gone} is connected again")
     for a, b in cuts:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def see_saw(world: World, rng: random.Random) -> Nemesis:
@@ -410,25 +410,25 @@ def see_saw(world: World, rng: random.Random) -> Nemesis:
     friends, rest = others[: half - 1], others[half - 1 :]
     side = {first.name, *friends}
     cuts = [(a, b) for a, b in _pairs(world) if (a in side) != (b in side)]
-    world.say("network", f"see-saw: {_show(cuts)}")
+    world.log("network", f"see-saw: {_show(cuts)}")
     for a, b in cuts:
         world.network.cut(a, b)
     yield from _await(world, 1_500, lambda: world.leader() not in (None, first))
     yield rng.choice((1, 100, 400)) * MS
     for a, b in cuts:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
     yield rng.randrange(30 * MS, 300 * MS)
     second = world.leader()
     if second is not None and second is not first:
         second.post("transfer", first.name, lambda _: None)
     yield from _await(world, 300, lambda: world.leader() is first)
     mute = [(first.name, name) for name in (*friends, *rest[1:])]
-    world.say("network", f"see-saw, the other end: {_show(mute)}")
+    world.log("network", f"see-saw, the other end: {_show(mute)}")
     for a, b in mute:
         world.network.cut(a, b)
     yield rng.randrange(300 * MS, 1_500 * MS)
     for a, b in mute:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def two_tails(world: World, rng: random.Random) -> Nemesis:
@@ -440,7 +440,7 @@ def two_tails(world: World, rng: random.Random) -> Nemesis:
     if first is None:
         return
     away = [(a, b) for a, b in _pairs(world) if first.name in (a, b)]
-    world.say("network", f"two tails: {_show(away)}")
+    world.log("network", f"two tails: {_show(away)}")
     for a, b in away:
         world.network.cut(a, b)
     yield from _await(world, 1_500, lambda: world.leader() not in (None, first))
@@ -448,10 +448,10 @@ def two_tails(world: World, rng: random.Random) -> Nemesis:
     yield rng.randrange(1, 60) * MS
     if second is None or second is first:
         for a, b in away:
-            world.network.mend(a, b)
+            world.network.repair(a, b)
         return
     apart = [pair for pair in _pairs(world) if second.name in pair and first.name not in pair]
-    world.say("network", f"two tails, the other: {_show(apart)}")
+    world.log("network", f"two tails, the other: {_show(apart)}")
     for a, b in apart:
         world.network.cut(a, b)
     yield rng.randrange(10, 300) * MS
@@ -460,10 +460,10 @@ def two_tails(world: World, rng: random.Random) -> Nemesis:
     first.start()
     for a, b in away:
         if second.name in (a, b):
-            world.network.mend(a, b)
+            world.network.repair(a, b)
     yield rng.randrange(300, 900) * MS
     for a, b in (*away, *apart):
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def _await(world: World, most_ms: int, is_so: Callable[[], bool]) -> Nemesis:
@@ -488,7 +488,7 @@ def overtake(world: World, rng: random.Random) -> Nemesis:
     if candidate is None:
         return
     cuts = [(candidate.name, name) for name in world.names if name != candidate.name]
-    world.say("network", f"no node receives messages from {candidate.name}")
+    world.log("network", f"no node receives messages from {candidate.name}")
     for a, b in cuts:
         world.network.reset(a, b)
         world.network.cut(a, b)
@@ -496,7 +496,7 @@ def overtake(world: World, rng: random.Random) -> Nemesis:
     leader.resume()
     yield rng.randrange(100 * MS, 400 * MS)
     for a, b in cuts:
-        world.network.mend(a, b)
+        world.network.repair(a, b)
 
 
 def idle_restart(world: World, rng: random.Random) -> Nemesis:
@@ -549,7 +549,7 @@ def clog(world: World, rng: random.Random) -> Nemesis:
     pairs = _pairs(world)
     slow = rng.sample(pairs, rng.randrange(1, len(pairs)))
     most_us = rng.choice((30 * MS, 300 * MS, 1_500 * MS))
-    world.say("network", f"slow by up to {most_us // 1000} ms: {_show(slow)}")
+    world.log("network", f"slow by up to {most_us // 1000} ms: {_show(slow)}")
     for a, b in slow:
         world.network.clog(a, b, most_us)
     yield rng.randrange(200 * MS, 3 * SECOND)
@@ -562,7 +562,7 @@ def reset(world: World, rng: random.Random) -> Nemesis:
     for _ in range(rng.randrange(1, 5)):
         pairs = _pairs(world)
         broken = rng.sample(pairs, rng.randrange(1, len(pairs)))
-        world.say("network", f"reset: {_show(broken)}")
+        world.log("network", f"reset: {_show(broken)}")
         for a, b in broken:
             world.network.reset(a, b)
         yield rng.randrange(1 * MS, 300 * MS)

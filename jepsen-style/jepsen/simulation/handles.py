@@ -34,7 +34,7 @@ LAW = "one holder"
 LIMIT = 3
 """Units of the semaphore. A lock has as many: a shared holder uses one, an exclusive holder all."""
 
-LOOK_US = 50 * MS
+POLL_US = 50 * MS
 TTLS_S = (1.0, 2.0, 4.0)
 _COLLECTIONS = {"lock": "locks", "semaphore": "semaphores", "ticket": "resources"}
 
@@ -45,7 +45,7 @@ class Use:
 
     program: Program
     handle: Held
-    thing: str
+    target: str
     token: int
     session: str | None
     units: float
@@ -83,12 +83,12 @@ class Holders:
 
     def check(self) -> None:
         """Check the law now."""
-        by_thing: dict[str, list[Use]] = {}
+        by_target: dict[str, list[Use]] = {}
         for use in filter(self._counts, self.uses):
-            by_thing.setdefault(use.thing, []).append(use)
-        for thing, uses in by_thing.items():
+            by_target.setdefault(use.target, []).append(use)
+        for target, uses in by_target.items():
             if sum(use.units for use in uses) > LIMIT:
-                self._world.complain(LAW, f"{thing} is used by {' and '.join(map(str, uses))}")
+                self._world.complain(LAW, f"{target} is used by {' and '.join(map(str, uses))}")
 
     def _counts(self, use: Use) -> bool:
         lease, world = use.handle.lease, self._world
@@ -145,15 +145,15 @@ class Program:
         async with self.client.session(ttl=self.rng.choice(TTLS_S), name=self.name) as session:
             yield session
 
-    async def work(self, handle: Held, things: dict[str, int], units: int = LIMIT) -> None:
+    async def work(self, handle: Held, targets: dict[str, int], units: int = LIMIT) -> None:
         """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
         session = getattr(handle, "session", None)
         uses = [
-            Use(self, handle, thing, token, session and session.id, units)
-            for thing, token in things.items()
+            Use(self, handle, target, token, session and session.id, units)
+            for target, token in targets.items()
         ]
         self.world.count(f"handles: {handle.kind}s used")
-        self.world.say(self.name, f"uses {things}")
+        self.world.log(self.name, f"uses {targets}")
         self.holders.uses += uses
         self.holders.check()
         try:
@@ -166,7 +166,7 @@ class Program:
             await self.sleep(0.3)
             raise
         finally:
-            self.world.say(self.name, f"stops using {things}")
+            self.world.log(self.name, f"stops using {targets}")
             for use in uses:
                 self.holders.uses.remove(use)
 
@@ -270,7 +270,7 @@ class Program:
             request = Request("DELETE", path_of("sessions", session), key=new_key())
         else:
             request = Request("POST", path_of("sessions", session, verb), body, key=new_key())
-        self.world.say(self.name, f"{how}: {target}")
+        self.world.log(self.name, f"{how}: {target}")
         # A release in the name of the holder takes the grant at once, like force.
         with contextlib.nullcontext() if how == "revoke" else self.holders.forcing(target):
             await self.client.call(request)
@@ -280,7 +280,7 @@ class Program:
 @contextlib.contextmanager
 def running(world: World) -> Iterator[None]:
     """Run the programs during a block."""
-    rng = world.lots("handles")
+    rng = world.rng_for("handles")
     with deterministic(world), capture_logs([format_exc_info]) as logs:
         servers, holders = Servers(world), Holders(world)
         operator, *programs = (
@@ -294,7 +294,7 @@ def running(world: World) -> Iterator[None]:
 
         def watch() -> Generator[int, None, None]:
             while True:
-                yield LOOK_US
+                yield POLL_US
                 servers.end_stopped()
                 holders.check()
                 for log in logs:
@@ -305,7 +305,7 @@ def running(world: World) -> Iterator[None]:
                     process, fault = rng.choice(programs).process, rng.choice(("paused", "cut"))
                     for_us = rng.randrange(5 * SECOND)
                     setattr(process, f"{fault}_us", world.now_us + for_us)
-                    world.say(process.name, f"is {fault} for {for_us / SECOND:.3f} s")
+                    world.log(process.name, f"is {fault} for {for_us / SECOND:.3f} s")
 
         world.spawn(watch(), lane=LANE)
         try:

@@ -101,7 +101,7 @@ class Receiver(Protocol):
         """Try these addresses; return None if no handshake succeeds."""
 
     def at(
-        self, time_us: int, act: Callable[..., None], *args: object, lane: int = ...
+        self, time_us: int, callback: Callable[..., None], *args: object, lane: int = ...
     ) -> None: ...
 
     @property
@@ -166,16 +166,16 @@ class Network:
         self,
         receiver: Receiver,
         names: Iterable[str],
-        weather: LinkQuality,
-        lots: Callable[[str], random.Random],
+        link_quality: LinkQuality,
+        rng_for: Callable[[str], random.Random],
     ) -> None:
-        """`lots` returns the random generator for a name."""
+        """`rng_for` returns the random generator for a name."""
         self._receiver = receiver
         self._names = list(names)
-        self.weather = weather
+        self.link_quality = link_quality
         pairs = [(a, b) for a in self._names for b in self._names if a != b]
         self._links = {
-            (a, b): _Link(a, b, lots(f"link {a} {b}"), 100 + number)
+            (a, b): _Link(a, b, rng_for(f"link {a} {b}"), 100 + number)
             for number, (a, b) in enumerate(pairs)
         }
         self._senders = {name: Senders[Connection](_Observer(self, name)) for name in self._names}
@@ -191,7 +191,7 @@ class Network:
         self.sent += 1
         if not link.up:
             self.dropped += 1
-        elif self.weather.stream:
+        elif self.link_quality.stream:
             self._send_stream(link, (link.hello, frame), at_us)
         else:
             self._send_datagram(link, (link.hello, frame), at_us)
@@ -222,7 +222,7 @@ class Network:
     # ---- faults -----------------------------------------------------------------------------
 
     def cut(self, source: str, target: str) -> None:
-        """Block all messages from source to target until `mend`."""
+        """Block all messages from source to target until `repair`."""
         link = self._links[source, target]
         if link.cut or self._is_calm:
             return
@@ -232,7 +232,7 @@ class Network:
             at_us = self._receiver.now_us + link.rng.randrange(200 * MS, 3 * SECOND)
             self._receiver.at(at_us, self._give_up, link, link.connection, lane=link.lane)
 
-    def mend(self, source: str, target: str) -> None:
+    def repair(self, source: str, target: str) -> None:
         """End a blockade. Messages that a stream has kept are delivered."""
         link = self._links[source, target]
         if not link.cut:
@@ -244,10 +244,10 @@ class Network:
             self._send_stream(link, message, now_us)
         self._dial(link, 50 * MS)
 
-    def mend_all(self) -> None:
+    def repair_all(self) -> None:
         """End all blockades and delays."""
         for source, target in self._links:
-            self.mend(source, target)
+            self.repair(source, target)
             self._links[source, target].clogged_us = 0
 
     def clog(self, source: str, target: str, delay_us: int) -> None:
@@ -269,10 +269,10 @@ class Network:
         """Return whether a direction is blocked."""
         return self._links[source, target].cut
 
-    def calm(self, weather: LinkQuality) -> None:
+    def calm(self, link_quality: LinkQuality) -> None:
         """Change the behaviour, and end all faults. Messages in transit are not affected."""
         self._is_calm = True
-        self.weather = weather
+        self.link_quality = link_quality
 
     # ---- internal -----------------------------------------------------------------------------
 
@@ -280,17 +280,17 @@ class Network:
         return [link for link in self._links.values() if name in (link.source, link.target)]
 
     def _delay_us(self, link: _Link, tag: int) -> int:
-        weather, rng = self.weather, link.rng
-        least, most = weather.delay_us
+        link_quality, rng = self.link_quality, link.rng
+        least, most = link_quality.delay_us
         delay_us = least + int((most - least) * rng.random())
-        lot = rng.random()
-        if lot < weather.slow:
-            delay_us += int(weather.slow_us * rng.random())
-        elif lot < weather.slow + weather.very_slow:
-            delay_us += int(weather.very_slow_us * rng.random())
+        draw = rng.random()
+        if draw < link_quality.slow:
+            delay_us += int(link_quality.slow_us * rng.random())
+        elif draw < link_quality.slow + link_quality.very_slow:
+            delay_us += int(link_quality.very_slow_us * rng.random())
         if link.clogged_us:
             delay_us += int(link.clogged_us * rng.random())
-        special = weather.special.get(tag)
+        special = link_quality.special.get(tag)
         if special is not None and special.late and rng.random() < special.late:
             delay_us += int(special.late_us * rng.random())
         return delay_us
@@ -315,15 +315,15 @@ class Network:
         self._receiver.deliver(link.source, link.target, *message)
 
     def _send_datagram(self, link: _Link, message: _Message, at_us: int) -> None:
-        weather, rng, tag = self.weather, link.rng, message[1][1]
-        if link.cut or rng.random() < weather.lost:
+        link_quality, rng, tag = self.link_quality, link.rng, message[1][1]
+        if link.cut or rng.random() < link_quality.lost:
             self.dropped += 1
             return
         self._receiver.at(
             at_us + self._delay_us(link, tag), self._arrive, link, message, lane=link.lane
         )
-        repeated = weather.repeated
-        special = weather.special.get(tag)
+        repeated = link_quality.repeated
+        special = link_quality.special.get(tag)
         if special is not None:
             repeated = max(repeated, special.repeated)
         if repeated and rng.random() < repeated:

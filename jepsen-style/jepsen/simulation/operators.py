@@ -29,7 +29,7 @@ from jepsen.simulation.world import Host, World
 ELECTED_US: Final = 10 * SECOND
 """Time in which a majority must have a working leader."""
 
-_LOOK_US: Final = 10 * MS
+_POLL_US: Final = 10 * MS
 
 
 # ---- founding -------------------------------------------------------------------------------
@@ -37,7 +37,7 @@ _LOOK_US: Final = 10 * MS
 
 def found(world: World) -> Nemesis:
     """Run `init` until there is a cluster, often on several machines at once."""
-    rng = world.lots("init")
+    rng = world.rng_for("init")
     founders = [world.hosts[name] for name in world.names[: world.plan.nodes]]
     while not world.cluster_id:
         for host in rng.sample(founders, rng.choice((1, 1, 2, len(founders)))):
@@ -73,11 +73,11 @@ def _init_beside(
     replies: list[Reply] = []
     boots = [host.boot for host in hosts]
     contacts = _in_contact(world, hosts)
-    world.say(hosts[0].name, "is asked to init")
+    world.log(hosts[0].name, "is asked to init")
     post_init(hosts[0], replies, backup, above)
     while not replies and boots == [host.boot for host in hosts] and hosts[0].is_up:
         contacts &= _in_contact(world, hosts)
-        yield _LOOK_US
+        yield _POLL_US
     is_founded = bool(replies) and isinstance(replies[0], RequestAnswered)
     if is_founded and contacts:
         world.complain("one cluster", f"init succeeded in contact with {sorted(contacts)}")
@@ -168,7 +168,7 @@ def _ask_for(world: World, rng: random.Random, action: str, name: str, **more: A
     if not host.is_up or host.is_copy or host.is_apart:
         return
     world.count("changes of members asked")
-    world.say(host.name, f"is asked to {action} {name} {more or ''}")
+    world.log(host.name, f"is asked to {action} {name} {more or ''}")
     request, first = MembersRequest(0, action, name, **more), len(world.committed) - 1
     if action == "add":
         # Until then, the cluster cannot be expected to wait for this version.
@@ -285,7 +285,7 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
         return
     world.disks_at_risk += 1
     host.copy = world.copies[host.identity] = OldCopy(host)
-    world.say(host.name, "has its disk copied")
+    world.log(host.name, "has its disk copied")
     yield rng.randrange(SECOND, 3 * SECOND)
     host.kill(power=False)
     yield down_us(rng)
@@ -328,7 +328,7 @@ def edit_peers(world: World, rng: random.Random) -> Nemesis:
     if world.committed and not host.is_apart:
         host.kill(power=False)
         host.named_peers = _random_peers(world, rng, host)
-        world.say(host.name, f"gets the peers {host.named_peers}")
+        world.log(host.name, f"gets the peers {host.named_peers}")
         yield down_us(rng)
         host.start()
 
@@ -345,7 +345,7 @@ def move(world: World, rng: random.Random) -> Nemesis:
     host.stop()
     host.address = address
     world.count("moved")
-    world.say(host.name, f"moves to {address}")
+    world.log(host.name, f"moves to {address}")
     yield 0 if world.is_calm else down_us(rng)
     host.start()
     while True:
@@ -373,7 +373,7 @@ def check_majority(world: World) -> None:
     """
     if not world.committed:
         return
-    rng, committed = world.lots("majority"), world.committed[-1]
+    rng, committed = world.rng_for("majority"), world.committed[-1]
     engines = [h.subject.engine for h in world.up() if isinstance(h.subject, Node) and h.replica]
     possible = [committed, *(e.members for e in engines if e.members not in world.committed)]
 

@@ -98,7 +98,7 @@ class Plan:
 
     seed: int
     nodes: int
-    weather: LinkQuality
+    link_quality: LinkQuality
     seconds: float
     faults: Mapping[str, int] = field(default_factory=lambda: dict(ALL_FAULTS))
     gap_us: tuple[int, int] = (300 * MS, 2 * SECOND)
@@ -128,7 +128,7 @@ class Plan:
         """Return a summary for the head of the trace."""
         faults = ",".join(sorted(self.faults)) or "none"
         return (
-            f"{self.nodes} nodes, {self.spares} spare, {self.weather.name}, {self.seconds:g} s, faults {faults}, "
+            f"{self.nodes} nodes, {self.spares} spare, {self.link_quality.name}, {self.seconds:g} s, faults {faults}, "
             f"{'kill only' if self.kill_only else 'power loss'}, stops {self.stop_share:g}, "
             f"compaction every {self.snapshot_entries}, queue of {self.queue}, "
             f"lulls of {self.lull_us // SECOND} s, {self.clients} clients, {self.workload}"
@@ -143,7 +143,7 @@ class Profile:
     `versions` is the share of seeds with two versions, `spares` of those with an operator.
     """
 
-    weather: LinkQuality | None = None
+    link_quality: LinkQuality | None = None
     nodes: int | None = None
     faults: Mapping[str, int] | None = None
     kill_only: bool | None = None
@@ -174,24 +174,24 @@ PROFILES: Mapping[str, Profile] = {
     "mixed": Profile(versions=0.4),
     "operators": Profile(spares=1.0, versions=0.1, gap_us=(100 * MS, 1_500 * MS)),
     "upgrades": Profile(
-        weather=TCP,
+        link_quality=TCP,
         nodes=3,
         faults={"crash": 4, "partition": 2, "transfer": 2, "cut_install": 2},
         is_swarm=False,
         stop_share=0.0,
         versions=1.0,
     ),
-    "tcp": Profile(weather=TCP),
-    "harsh": Profile(weather=HARSH),
-    "kill": Profile(weather=TCP, kill_only=True, stop_share=0.0),
+    "tcp": Profile(link_quality=TCP),
+    "harsh": Profile(link_quality=HARSH),
+    "kill": Profile(link_quality=TCP, kill_only=True, stop_share=0.0),
     "stops": Profile(
-        weather=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
+        link_quality=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
     ),
-    "compacting": Profile(weather=HARSH, snapshot_entries=10),
+    "compacting": Profile(link_quality=HARSH, snapshot_entries=10),
     "slow-ends": Profile(snapshot_entries=10, read_share=0.05, slow_ends=True),
     "handover": Profile(faults={"transfer": 10, "crash": 3, "partition": 2, "pause": 2}),
     "slow-answers": Profile(
-        weather=SLOW_ANSWERS,
+        link_quality=SLOW_ANSWERS,
         nodes=5,
         faults={"see_saw": 10, "crash": 1},
         is_swarm=False,
@@ -205,7 +205,7 @@ PROFILES: Mapping[str, Profile] = {
         gap_us=(1_500 * MS, 3 * SECOND),
     ),
     "tails": Profile(
-        weather=LOSSY,
+        link_quality=LOSSY,
         faults={"see_saw": 10, "crash": 10, "crash_most": 2},
         is_swarm=False,
         kill_only=False,
@@ -218,7 +218,7 @@ PROFILES: Mapping[str, Profile] = {
         gap_us=(300 * MS, 1_500 * MS),
     ),
     "elections": Profile(
-        weather=TCP,
+        link_quality=TCP,
         faults={"crash_in_election": 10, "crash": 5},
         is_swarm=False,
         kill_only=False,
@@ -234,14 +234,14 @@ PROFILES: Mapping[str, Profile] = {
         nodes=5, faults={"flip_journal": 4, "flip": 4, "crash": 3}, gap_us=(SECOND, 3 * SECOND)
     ),
     "overtaken": Profile(
-        weather=TCP,
+        link_quality=TCP,
         faults={"overtake": 1},
         kill_only=True,
         stop_share=0.0,
         gap_us=(2 * SECOND, 4 * SECOND),
     ),
     "idle": Profile(
-        weather=QUIET,
+        link_quality=QUIET,
         nodes=3,
         faults={"idle_restart": 1},
         is_swarm=False,
@@ -251,7 +251,7 @@ PROFILES: Mapping[str, Profile] = {
         gap_us=(2 * SECOND, 4 * SECOND),
     ),
     "repeated-votes": Profile(
-        weather=REPEATED_VOTES,
+        link_quality=REPEATED_VOTES,
         nodes=5,
         faults={"crash": 10, "crash_most": 3, "pause": 6},
         is_swarm=False,
@@ -259,7 +259,7 @@ PROFILES: Mapping[str, Profile] = {
         stop_share=0.0,
     ),
     "partitions": Profile(
-        weather=TCP,
+        link_quality=TCP,
         faults={"partition": 10, "pause": 3, "one_way": 3},
         is_swarm=False,
         kill_only=True,
@@ -271,23 +271,23 @@ PROFILES: Mapping[str, Profile] = {
     ),
     # All faults all the time, and each crash is a power loss.
     "storm-tcp": Profile(
-        weather=TCP, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
+        link_quality=TCP, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
     ),
     "storm-harsh": Profile(
-        weather=HARSH, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
+        link_quality=HARSH, nodes=3, faults=_STORM, is_swarm=False, kill_only=False, stop_share=0.0
     ),
     "calm-compacting": Profile(
-        weather=TCP,
+        link_quality=TCP,
         nodes=3,
         faults={"partition": 5, "pause": 4, "reset": 4},
         is_swarm=False,
         kill_only=True,
         stop_share=0.0,
     ),
-    "calm": Profile(weather=TCP, faults={}, stop_share=0.0, kill_only=True),
+    "calm": Profile(link_quality=TCP, faults={}, stop_share=0.0, kill_only=True),
     # Clusters with few faults, which also allow liveness checks.
     "quiet": Profile(
-        weather=QUIET,
+        link_quality=QUIET,
         faults={},
         stop_share=0.0,
         kill_only=True,
@@ -295,7 +295,7 @@ PROFILES: Mapping[str, Profile] = {
         laws=("followers apply at once", "a leader is there"),
     ),
     "returning": Profile(
-        weather=QUIET,
+        link_quality=QUIET,
         faults={"away": 1},
         stop_share=0.0,
         kill_only=True,
@@ -303,7 +303,7 @@ PROFILES: Mapping[str, Profile] = {
         laws=("a healthy leader stays", "a leader is there"),
     ),
     "planned": Profile(
-        weather=QUIET,
+        link_quality=QUIET,
         faults={"hand_over": 1},
         stop_share=0.0,
         kill_only=True,
@@ -333,7 +333,7 @@ def make_plan(
     """
     fixed = PROFILES[profile]
     rng = random.Random(f"{seed}/plan")
-    weather = rng.choice((TCP, HARSH))
+    link_quality = rng.choice((TCP, HARSH))
     drawn_nodes = rng.choice((3, 3, 5))
     kill_only = rng.random() < 0.25
     stop_share = rng.choice((0.0, 0.0, 0.001, 0.003))
@@ -349,7 +349,7 @@ def make_plan(
     append_bytes_max = rng.choice((4 << 20, 4 << 20, 16 << 10))
     election_max = rng.choice((0.9, 0.9, 0.9, 0.43))
     queue = rng.choice((50_000, 3, 1))
-    if not (fixed.weather or weather).stream:
+    if not (fixed.link_quality or link_quality).stream:
         # If the network repeats a request, one copy can be accepted and the other one refused.
         queue = 50_000
     if queue < 50_000:
@@ -375,7 +375,7 @@ def make_plan(
     return Plan(
         seed=seed,
         nodes=nodes or fixed.nodes or drawn_nodes,
-        weather=fixed.weather or weather,
+        link_quality=fixed.link_quality or link_quality,
         seconds=seconds,
         faults=faults,
         gap_us=gap_us,

@@ -43,7 +43,7 @@ class _Task(asyncio.Task[Any]):
 @contextlib.contextmanager
 def deterministic(world: World) -> Iterator[None]:
     """Make random numbers, and the order of sets of objects, depend only on the seed."""
-    rng, numbers = world.lots("system"), itertools.count()
+    rng, numbers = world.rng_for("system"), itertools.count()
 
     def numbered(self: Any) -> int:
         if not hasattr(self, "_hash"):
@@ -244,7 +244,7 @@ class ClientProcess(Process):
     """
 
     def __init__(self, world: World, name: str, servers: Servers) -> None:
-        self.rng = rng = world.lots(name)
+        self.rng = rng = world.rng_for(name)
         # The SDK allows for clocks that differ by a tenth.
         super().__init__(world, name, Clock(rng, min(world.plan.drift, 0.1 - world.plan.drift)))
         self.servers = servers
@@ -348,7 +348,7 @@ class Stream(asyncio.Transport):
         if isinstance(what, bytes):
             world = self._process.world
             if world.trace.wanted:
-                world.say(self._process.name, f"from {self.peer._process.name}: {_text(what)}")
+                world.log(self._process.name, f"from {self.peer._process.name}: {_text(what)}")
             self.protocol.data_received(what)
         elif what is not None or not self.protocol.eof_received():
             self._close(what)

@@ -51,20 +51,20 @@ class Job:
 
     def replay(self) -> str:
         """Return the command that repeats this run and prints its trace."""
-        words = ["python -m jepsen.simulation", f"--seeds {self.seed}"]
+        arguments = ["python -m jepsen.simulation", f"--seeds {self.seed}"]
         if self.profile != "mixed" or self.ablation is not None:
-            words.append(f"--profile {self.profile}")
+            arguments.append(f"--profile {self.profile}")
         if self.nodes is not None:
-            words.append(f"--nodes {self.nodes}")
+            arguments.append(f"--nodes {self.nodes}")
         if self.seconds != 25.0:
-            words.append(f"--seconds {self.seconds:g}")
+            arguments.append(f"--seconds {self.seconds:g}")
         if self.engine != "guarded":
-            words.append(f"--engine {self.engine}")
+            arguments.append(f"--engine {self.engine}")
         if self.ablation is not None:
-            words.append(f"--ablate {self.ablation}")
+            arguments.append(f"--ablate {self.ablation}")
         if self.ablation is None or self.workload is not None:
-            words.append(f"--workload {self.work}")
-        return " ".join([*words, "--trace"])
+            arguments.append(f"--workload {self.work}")
+        return " ".join([*arguments, "--trace"])
 
 
 def run_job(job: Job, trace: Trace | None = None) -> Result:
@@ -147,17 +147,17 @@ class Summary:
 
 
 def report(
-    jobs: Iterable[tuple[Job, Result]], say: Callable[[str], None], *, failures_max: int
+    jobs: Iterable[tuple[Job, Result]], echo: Callable[[str], None], *, failures_max: int
 ) -> Summary:
     """Summarize results, and print each violation with the command that repeats it."""
     summary = Summary()
     for job, result in jobs:
         summary.add(job, result)
         if result.invariant is not None and len(summary.failures) <= failures_max:
-            say(f"seed {job.seed}: {result.invariant}: {result.detail[:400]}")
-            say(f"  at {result.at_us / 1e6:.3f} s; replay: {job.replay()}")
+            echo(f"seed {job.seed}: {result.invariant}: {result.detail[:400]}")
+            echo(f"  at {result.at_us / 1e6:.3f} s; replay: {job.replay()}")
         elif summary.seeds % 100 == 0:
-            say(f"... {summary.seeds} seeds, {len(summary.failures)} with a violation")
+            echo(f"... {summary.seeds} seeds, {len(summary.failures)} with a violation")
     return summary
 
 

@@ -46,7 +46,7 @@ LATE_MS = 50
 TIME_EVERY_MS = 500
 """Maximum age of the last entry while there are deadlines."""
 
-LOOK_US = 10 * MS
+POLL_US = 10 * MS
 """How often the time with a leader is measured."""
 
 GAIN_MS = 700
@@ -269,7 +269,7 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
     checkers = [workloads.Checker if plan.slow_ends else workload.checker for workload in found]
     world = World(plan, builder or GuardedBuilder(), trace, checkers)
-    world.say("world", f"seed {plan.seed}: {plan.describe()}")
+    world.log("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()
     gc.disable()
     result = Result(plan, 0)
@@ -283,7 +283,7 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
         else:
             result.invariant, result.detail = violation.invariant, violation.detail
             result.at_us = world.now_us
-        world.say("world", f"VIOLATION {violation}")
+        world.log("world", f"VIOLATION {violation}")
     finally:
         if was_enabled:
             gc.enable()
@@ -300,13 +300,13 @@ def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
     result.counts = world.counts
     result.virtual_us = world.now_us
     result.hash = trace.hash
-    result.story = trace.text()
+    result.trace_text = trace.text()
     return result
 
 
 def _run(world: World, found: Sequence[Workload]) -> None:
     plan = world.plan
-    rng = world.lots("start")
+    rng = world.rng_for("start")
     for host in world.hosts.values():
         world.at(rng.randrange(100 * MS), host.start, lane=host.lane)
     if not plan.stock:
@@ -315,7 +315,7 @@ def _run(world: World, found: Sequence[Workload]) -> None:
         while not (world.committed or plan.faults_while_founding):
             if world.now_us > HEAL_US:
                 raise Violation("init founds a cluster", "no members are committed")
-            world.run_until(world.now_us + 10 * LOOK_US)
+            world.run_until(world.now_us + 10 * POLL_US)
     clients = [Client(world, number, found) for number in range(plan.clients) if found]
     until_us = world.now_us + int(plan.seconds * SECOND)
     world.spawn(faults.run(world, until_us, faults.FAULTS | operators.FAULTS), lane=40)
@@ -329,7 +329,7 @@ def _run(world: World, found: Sequence[Workload]) -> None:
     for client in clients:
         client.stop()
     world.network.calm(CALM)
-    world.say("world", "all faults have ended")
+    world.log("world", "all faults have ended")
     faults.heal(world)
     if plan.spares:
         operators.finish_move(world)
@@ -351,16 +351,16 @@ def _watch_leases(world: World) -> faults.Nemesis:
     """Check with true time that sessions end in time."""
     service = world.service
     while True:
-        yield LOOK_US
-        service.look(world.serving(), LOOK_US)
-        if world.now_us % (10 * LOOK_US) == 0:
+        yield POLL_US
+        service.sample(world.serving(), POLL_US)
+        if world.now_us % (10 * POLL_US) == 0:
             world.timeline.check_lateness()
 
 
 def _settle(world: World) -> None:
     """Wait until all members agree and work again, then compare their states."""
     plan = world.plan
-    rng = world.lots("probes")
+    rng = world.rng_for("probes")
     if plan.spares:
         # The leader completes earlier changes of the members.
         world.run_until(world.now_us + 5 * SECOND)
@@ -413,20 +413,20 @@ def _settle(world: World) -> None:
     if not world.run_until(world.now_us + SECOND, agrees):
         raise Violation("works again after healing", "a timer entry is not applied everywhere")
     timeline.finish()
-    right = b"".join(snapshot.encode(timeline.machine.dump()))
-    _check_load(timeline.machine, right)
+    expected = b"".join(snapshot.encode(timeline.machine.dump()))
+    _check_load(timeline.machine, expected)
     for host in hosts:
         assert host.subject is not None
         world.builder.crashed(host, host.subject, power=False)
-        if world.builder.full_state(host.subject) != right:
+        if world.builder.full_state(host.subject) != expected:
             raise Violation(
                 "equal states", f"the final state of {host.name} does not match the log"
             )
         _check_events(host.name, world.builder.history(host.subject), timeline.machine.history)
-    world.say("world", f"all agree at {raft.top}")
+    world.log("world", f"all agree at {raft.top}")
 
 
-def _check_load(machine: Machine, right: bytes) -> None:
+def _check_load(machine: Machine, expected: bytes) -> None:
     """Check that a state machine is the same after it was dumped and loaded."""
     try:
         loaded = Machine.load(machine.dump())
@@ -437,14 +437,14 @@ def _check_load(machine: Machine, right: bytes) -> None:
     # A second dump would lack the same objects as the first one.
     if loaded.counts() != machine.counts():
         raise Violation("snapshots lose nothing", f"{loaded.counts()}; expected {machine.counts()}")
-    if b"".join(snapshot.encode(loaded.dump())) != right:
+    if b"".join(snapshot.encode(loaded.dump())) != expected:
         raise Violation("snapshots lose nothing", "the state differs after loading a snapshot")
 
 
-def _check_events(name: str, told: EventLog, right: EventLog) -> None:
+def _check_events(name: str, actual: EventLog, expected: EventLog) -> None:
     """Check that all nodes have the same events, from the first one that they keep."""
-    first = max(told.first, right.first) - 1
-    if list(told.after(first)) != list(right.after(first)):
+    first = max(actual.first, expected.first) - 1
+    if list(actual.after(first)) != list(expected.after(first)):
         raise Violation("equal events", f"the events of {name} after {first} do not match the log")
 
 

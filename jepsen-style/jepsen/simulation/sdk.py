@@ -191,8 +191,8 @@ class _Calling:
     def _host(self, endpoint: str) -> Any:
         return self._world.hosts[endpoint.removeprefix("http://").removesuffix(":1")]
 
-    def _after(self, delay_us: int, act: Callable[..., None], *args: Any) -> None:
-        self._world.after(delay_us, act, *args, lane=self._client.lane)
+    def _after(self, delay_us: int, callback: Callable[..., None], *args: Any) -> None:
+        self._world.after(delay_us, callback, *args, lane=self._client.lane)
 
 
 def _command_of(request: Request, nonce: str) -> Command:

@@ -94,7 +94,7 @@ class StockEngine(SyncObj):  # type: ignore[misc]
         dump: Callable[[], bytes],
         load: Callable[[bytes], None],
     ) -> None:
-        self._lots = rng
+        self._rng = rng
         self._apply = apply
         entries = host.world.plan.snapshot_entries
         conf = SyncObjConf(
@@ -134,7 +134,7 @@ class StockEngine(SyncObj):  # type: ignore[misc]
     def _SyncObj__generateRaftTimeout(self) -> float:
         conf = self._SyncObj__conf
         spread: float = conf.raftMaxTimeout - conf.raftMinTimeout
-        return float(conf.raftMinTimeout + spread * self._lots.random())
+        return float(conf.raftMinTimeout + spread * self._rng.random())
 
 
 class StockNode:

@@ -511,7 +511,7 @@ class Timeline:
         self.with_ending += bool(self._ending)
         if not before:
             return
-        if all(self._ending.get(session, -1) >= things for session, things in before.items()):
+        if all(self._ending.get(session, -1) >= size for session, size in before.items()):
             self._complain("sessions end in time", f"{before} released nothing at {index}")
         for event in self.machine.core.events:
             if event.session in before and event.what in {"granted", "reserved"}:

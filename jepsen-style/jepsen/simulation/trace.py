@@ -32,7 +32,7 @@ class Trace:
         """Add a step to the hash."""
         self.hash = zlib.crc32(what, zlib.crc32(b"%d" % time_us, self.hash))
 
-    def say(self, time_us: int, who: str, text: str) -> None:
+    def log(self, time_us: int, who: str, text: str) -> None:
         """Add a line: virtual time, actor, event."""
         if self.lines is None:
             return

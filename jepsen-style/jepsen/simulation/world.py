@@ -39,7 +39,7 @@ from jepsen.simulation.trace import Trace
 from jepsen.simulation.workloads.base import Checker, Complain
 
 SPIN_ROUNDS_MAX = 2_000
-SPIN_LOOKS_MAX = 10_000
+CLOCK_READS_MAX = 10_000
 """More rounds within 0.1 s, or more clock readings in a round, are a busy loop."""
 
 CUT_INSTALLS = 0.5
@@ -180,15 +180,15 @@ class Host:
         self.address = f"{name}:7201"
         # Its setting `peers`: all founders, or one of them for a node that is added later.
         founders = world.names[: world.plan.nodes]
-        named = founders if name in founders else [world.lots(f"peers {name}").choice(founders)]
+        named = founders if name in founders else [world.rng_for(f"peers {name}").choice(founders)]
         self.named_peers = {peer: f"{peer}:7201" for peer in named if peer != name}
         self.addresses: Addresses = {peer: (f"{peer}:7201",) for peer in self.peers}  # dialled
-        self.rng = world.lots(f"host {name}")
-        self.disk = SimDisk(world.lots(f"disk {name}"))
+        self.rng = world.rng_for(f"host {name}")
+        self.disk = SimDisk(world.rng_for(f"disk {name}"))
         self.disk.on_sync = self._on_sync
         self.clock = Clock(self.rng, world.plan.drift)
         # In some runs, the wall clocks were never set.
-        apart_ms = world.lots("walls").choice((500, 500, 500, 3_600_000))
+        apart_ms = world.rng_for("walls").choice((500, 500, 500, 3_600_000))
         self.wall_offset_ms = self.rng.randrange(-apart_ms, apart_ms)
         self.wall_ahead_ms = 0  # set by a fault
         # The feature level that its version reads.
@@ -221,7 +221,7 @@ class Host:
         self._cost_us = 0  # of the current round
         self._is_syncing = False  # waiting for the disk between two parts of a round
         self._has_taken_in = False  # input has arrived meanwhile
-        self._looks = 0  # clock readings in the current round
+        self._clock_reads = 0  # clock readings in the current round
         self._spin = 0
         self._spin_since_us = 0
         self._overdue: str | None = None  # in the last round
@@ -231,8 +231,8 @@ class Host:
 
     def now(self) -> float:
         """Return monotonic time. Fail if a loop waits for it to change."""
-        self._looks += 1
-        if self._looks > SPIN_LOOKS_MAX:
+        self._clock_reads += 1
+        if self._clock_reads > CLOCK_READS_MAX:
             raise Violation("no busy loop", f"{self.name} reads its clock in a busy loop")
         return self.clock.seconds(self.world.now_us + self._cost_us)
 
@@ -286,7 +286,7 @@ class Host:
         """Install another version, which reads this level."""
         self.newest, self.installed_us = newest, self.world.now_us
         self.world.count("other versions installed")
-        self.world.say(self.name, f"gets a version that reads level {newest}")
+        self.world.log(self.name, f"gets a version that reads level {newest}")
 
     def upgrade(self) -> None:
         """Stop the process, and install the later version."""
@@ -337,10 +337,10 @@ class Host:
             self.is_refused = True
             self.subject = None
             world.count("refusals")
-            world.say(self.name, f"refuses to start: {error}")
+            world.log(self.name, f"refuses to start: {error}")
             self.disk.crash(power=False)
             return
-        world.say(self.name, f"starts, boot {self.boot}")
+        world.log(self.name, f"starts, boot {self.boot}")
         if self.is_copy or self.is_apart:
             self.replica = None  # Its promises are not those of the node.
         if self.flipped is not None:
@@ -354,7 +354,7 @@ class Host:
 
     def _keep_probing(self, admission: Admission | None) -> Generator[int, None, None]:
         """Do what the transport does: look for old copies at the former places of members."""
-        world, rng = self.world, self.world.lots(f"probes {self.name} {self.boot}")
+        world, rng = self.world, self.world.rng_for(f"probes {self.name} {self.boot}")
         yield rng.randrange(REDIAL_US // 2, REDIAL_US)
         while admission is not None and admission is self.admission:
             for place in () if self.is_paused else places_to_probe(self.name, admission.members):
@@ -388,7 +388,7 @@ class Host:
                 f"({flipped}) is not in the last write",
             )
         world.count("flips taken for a torn tail")
-        world.say(self.name, "a flipped bit at the end of the journal looked like a torn write")
+        world.log(self.name, "a flipped bit at the end of the journal looked like a torn write")
         self.is_refused = True
         self.subject = self.replica = None
 
@@ -398,12 +398,12 @@ class Host:
         self.identity = f"unique-{self.name}-{self.boot}"
         self.may_found = self.is_apart = False
         self.greeted.clear()
-        self.disk = SimDisk(self.world.lots(f"disk {self.identity}"))
+        self.disk = SimDisk(self.world.rng_for(f"disk {self.identity}"))
         self.disk.on_sync = self._on_sync
         self.copy = self.flipped = None
         self.world.raft.wiped(self.name)
         self.world.forget_terms(self.name)
-        self.world.say(self.name, "has an empty disk")
+        self.world.log(self.name, "has an empty disk")
 
     def set_back(self) -> None:
         """Give a node that is down the copy of its disk. It no longer counts as this node."""
@@ -412,7 +412,7 @@ class Host:
         self.disk.on_sync = self._on_sync
         self.world.raft.wiped(self.name)
         self.world.count("set back")
-        self.world.say(self.name, "gets an old copy of its disk")
+        self.world.log(self.name, "gets an old copy of its disk")
 
     def follow(self, addresses: Addresses) -> None:
         """Do what the transport does: dial these addresses, and check the open connections."""
@@ -437,21 +437,21 @@ class Host:
         """Stop the process, as an operator does."""
         if self.subject is not None:
             self._end(power=False)
-            self.world.say(self.name, "is stopped")
+            self.world.log(self.name, "is stopped")
 
     def kill(self, *, power: bool) -> None:
         """Kill the process between two rounds, but not after the phase with faults."""
         if self.subject is None or self.world.is_calm:
             return
         self._end(power=power)
-        self.world.say(self.name, "loses power" if power else "is killed")
+        self.world.log(self.name, "loses power" if power else "is killed")
 
-    def _died(self, story: str) -> None:
+    def _died(self, trace_text: str) -> None:
         """Handle that the process has died at a disk operation."""
         world = self.world
         power = not world.plan.kill_only and self.rng.random() < 0.6
         self._end(power=power)
-        world.say(self.name, f"{story}{', with a power loss' if power else ''}")
+        world.log(self.name, f"{trace_text}{', with a power loss' if power else ''}")
         world.at(world.now_us + self.rng.randrange(20 * MS, 2 * SECOND), self.start, lane=self.lane)
 
     def _end(self, *, power: bool) -> None:
@@ -490,7 +490,7 @@ class Host:
         if self.world.is_calm:
             return
         self.paused_us = max(self.paused_us, self.world.now_us + for_us)
-        self.world.say(self.name, f"is paused for {for_us / 1e6:.3f} s")
+        self.world.log(self.name, f"is paused for {for_us / 1e6:.3f} s")
         self.wake(self.paused_us)
 
     def resume(self) -> None:
@@ -551,7 +551,7 @@ class Host:
         """Call the node, check its state, deliver its replies, and schedule the next round."""
         world, subject = self.world, self.subject
         assert subject is not None
-        self._cost_us = self._looks = 0
+        self._cost_us = self._clock_reads = 0
         world.builder.enter(self)
         try:
             wait = work(subject)
@@ -755,7 +755,7 @@ class Service:
     changes: int = 0
     _last: tuple[str, int] | None = None
 
-    def look(self, server: Host | None, since_us: int) -> None:
+    def sample(self, server: Host | None, since_us: int) -> None:
         """Add the time since the last call."""
         if server is None or server.replica is None:
             return
@@ -810,38 +810,40 @@ class World:
             digest_at=self.timeline.digest_at,
             synced=builder.synced,
         )
-        self.network = Network(self, self.names, plan.weather, self.lots)
+        self.network = Network(self, self.names, plan.link_quality, self.rng_for)
         self.hosts = {name: Host(self, name) for name in self.names}
 
     # ---- time, random numbers and trace ---------------------------------------------------------
 
-    def lots(self, purpose: str) -> random.Random:
+    def rng_for(self, purpose: str) -> random.Random:
         """Return a separate random generator for each purpose, so that they do not affect each other."""
         return random.Random(f"{self.plan.seed}/{purpose}")
 
-    def at(self, time_us: int, act: Callable[..., None], *args: Any, lane: int = 99) -> None:
+    def at(self, time_us: int, callback: Callable[..., None], *args: Any, lane: int = 99) -> None:
         """Schedule a call. At the same time, lower lanes come first."""
         self._pushed += 1
-        heapq.heappush(self._heap, (time_us, lane, self._pushed, act, args))
+        heapq.heappush(self._heap, (time_us, lane, self._pushed, callback, args))
 
-    def after(self, delay_us: int, act: Callable[..., None], *args: Any, lane: int = 99) -> None:
+    def after(
+        self, delay_us: int, callback: Callable[..., None], *args: Any, lane: int = 99
+    ) -> None:
         """Schedule a call after a delay."""
-        self.at(self.now_us + delay_us, act, *args, lane=lane)
+        self.at(self.now_us + delay_us, callback, *args, lane=lane)
 
-    def spawn(self, story: Generator[int, None, None], lane: int = 99) -> None:
+    def spawn(self, trace_text: Generator[int, None, None], lane: int = 99) -> None:
         """Run a generator that yields the µs until it continues."""
 
         def resume() -> None:
-            delay_us = next(story, None)
+            delay_us = next(trace_text, None)
             if delay_us is not None:
                 self.after(delay_us, resume, lane=lane)
 
         resume()
 
-    def say(self, who: str, text: str) -> None:
+    def log(self, who: str, text: str) -> None:
         """Add a line to the trace."""
         if self.trace.wanted:
-            self.trace.say(self.now_us, who, text)
+            self.trace.log(self.now_us, who, text)
 
     def count(self, what: str, number: int = 1) -> None:
         """Add to the summary."""
@@ -874,10 +876,10 @@ class World:
         heap = self._heap
         pop = heapq.heappop
         while heap and heap[0][0] <= time_us:
-            at_us, _, _, act, args = pop(heap)
+            at_us, _, _, callback, args = pop(heap)
             self.now_us = at_us
             self.steps += 1
-            act(*args)
+            callback(*args)
             if self._complaint is not None:
                 raise self._complaint
             if is_done is not None and is_done():
@@ -898,7 +900,7 @@ class World:
         if (role, term) != self._roles[host.name]:
             self._roles[host.name] = (role, term)
             if self.trace.wanted:
-                self.say(host.name, f"is {role} in term {term}, log ends at {replica.log[-1][1:]}")
+                self.log(host.name, f"is {role} in term {term}, log ends at {replica.log[-1][1:]}")
         if self._complaint is not None:
             raise self._complaint
 
@@ -1067,4 +1069,4 @@ class Result:
     detail: str = ""
     at_us: int = 0
     virtual_us: int = 0
-    story: str = ""
+    trace_text: str = ""

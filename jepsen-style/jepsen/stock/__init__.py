@@ -17,6 +17,6 @@ from jepsen.system import System
 SYSTEM: Final = System(
     name="stock",
     arguments=("-P", "-m", "jepsen.stock.serve"),
-    words="--stock",
+    options="--stock",
     has_probes=False,
 )

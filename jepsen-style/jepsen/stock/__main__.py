@@ -93,7 +93,7 @@ async def _all(options: argparse.Namespace, tools: Tools) -> dict[str, str]:
                     out=options.out,
                     system=stock.SYSTEM,
                 )
-                outcome = await runner.run(plan, tools, say=lambda _: None, makers=WORKLOADS)
+                outcome = await runner.run(plan, tools, echo=lambda _: None, makers=WORKLOADS)
                 if any(verdict.valid is False for verdict in outcome.verdicts):
                     break
             rows[f"{nemesis} {workload}"] = _row(outcome)

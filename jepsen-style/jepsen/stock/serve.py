@@ -106,7 +106,7 @@ class Store(SyncObj):  # type: ignore[misc]
         return hashlib.sha256(repr(held).encode()).hexdigest()[:16]
 
 
-class Door:
+class Handler:
     """The HTTP interface of a store."""
 
     def __init__(self, store: Store, name: str, names: dict[str, str]) -> None:
@@ -115,9 +115,9 @@ class Door:
         self._names = names
         self._loop = asyncio.get_running_loop()
         self._seen: dict[str, Any] = {}
-        self._look()
+        self._update_status()
         # The library changes role and term separately, but both are consistent between two ticks.
-        store.addOnTickCallback(self._look)
+        store.addOnTickCallback(self._update_status)
 
     def routes(self) -> list[web.RouteDef]:
         """Return all routes."""
@@ -164,7 +164,7 @@ class Door:
             raise web.HTTPNotFound
         return await self._answer(commands[f])
 
-    def _look(self) -> None:
+    def _update_status(self) -> None:
         store = self._store
         leader = store._getLeader()
         self._seen = {
@@ -211,7 +211,7 @@ async def serve(settings: dict[str, Any], folder: Path) -> None:
     others = [Member(address, link) for address, link in settings["connect_to"].items()]
     store = Store(Member(listen, listen), others, folder)
     app = web.Application()
-    app.add_routes(Door(store, name, {address: peer for peer, address in own.items()}).routes())
+    app.add_routes(Handler(store, name, {address: peer for peer, address in own.items()}).routes())
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     host, _, port = settings["http"].rpartition(":")

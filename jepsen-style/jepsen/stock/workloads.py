@@ -16,8 +16,8 @@ from jepsen.history import Line, Operation, Type, operations
 from jepsen.linearizable import Model, judge, lines_of
 from jepsen.stock.serve import HOLD_S
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.acting import SETTLE_S, Acting
-from jepsen.workloads.base import Arena, Workload
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import SETTLE_S, Workload
 
 KEYS: Final = ("a", "b", "c")
 HOLD_MS: Final = int(HOLD_S * 1_000)
@@ -125,7 +125,7 @@ async def ask(
     return await client.do(f, key, value or {}, sent, retry_s=retry_s)
 
 
-class Registers(Acting):
+class Registers(Workload):
     """Every write has a different value; reads go through the log."""
 
     name = "register"
@@ -134,9 +134,9 @@ class Registers(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [Linear("register", models.register()), Kept("register")]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
-            yield self._act(links.client(number, f"{self.name}/{number}"), number)
+            yield self._run_client(links.client(number, f"{self.name}/{number}"), number)
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
@@ -144,17 +144,17 @@ class Registers(Acting):
             for key in KEYS:
                 await self._read(client, key, SETTLE_S)
 
-    async def _act(self, client: Client, number: int) -> None:
+    async def _run_client(self, client: Client, number: int) -> None:
         count = 0
-        while await self.goes_on(client):
+        while await self.pause(client):
             key = client.rng.choice(KEYS)
             if client.rng.random() < 0.5:
                 await self._read(client, key)
             else:
                 count += 1
                 value = number * 100_000 + count
-                told = {"value": value}
-                await ask(client, "register.write", key, "write", body=told, value=told)
+                result = {"value": value}
+                await ask(client, "register.write", key, "write", body=result, value=result)
 
     async def _read(self, client: Client, key: str, retry_s: float = 0.0) -> None:
         await ask(client, "register.read", key, self.read_path, is_read=True, retry_s=retry_s)
@@ -167,7 +167,7 @@ class LocalRegisters(Registers):
     read_path = "local"
 
 
-class Counters(Acting):
+class Counters(Workload):
     """Sums that contain each acknowledged increment once."""
 
     name = "counter"
@@ -175,9 +175,9 @@ class Counters(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [Linear("counter", models.counter()), Kept("counter")]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
-            yield self._act(links.client(number, f"{self.name}/{number}"))
+            yield self._run_client(links.client(number, f"{self.name}/{number}"))
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
@@ -185,8 +185,8 @@ class Counters(Acting):
             for key in KEYS:
                 await self._read(client, key, SETTLE_S)
 
-    async def _act(self, client: Client) -> None:
-        while await self.goes_on(client):
+    async def _run_client(self, client: Client) -> None:
+        while await self.pause(client):
             key = client.rng.choice(KEYS)
             if client.rng.random() < 0.4:
                 await self._read(client, key)
@@ -206,7 +206,7 @@ class Counters(Acting):
         await ask(client, "counter.read", key, "total", is_read=True, retry_s=retry_s)
 
 
-class Locks(Acting):
+class Locks(Workload):
     """The library's lock manager: a lock is held until it is released, or its holder is silent for
     too long.
 
@@ -219,13 +219,15 @@ class Locks(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [MutualExclusion()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
-            yield self._act(links.client(number, f"{self.name}/{number}"), f"client-{number}")
+            yield self._run_client(
+                links.client(number, f"{self.name}/{number}"), f"client-{number}"
+            )
 
-    async def _act(self, client: Client, holder: str) -> None:
+    async def _run_client(self, client: Client, holder: str) -> None:
         tries = 0
-        while await self.goes_on(client):
+        while await self.pause(client):
             key = client.rng.choice(KEYS)
             tries += 1
             session = f"{holder}-{tries}"
@@ -238,7 +240,7 @@ class Locks(Acting):
             self._end(client, key, reply, tries if is_given else None)
             if not is_given:
                 continue
-            await self.goes_on(client)
+            await self.pause(client)
             gone = {"session": session, "token": tries}
             await ask(client, "lock.release", key, "release", body={"client": holder}, value=gone)
 

@@ -68,7 +68,7 @@ def prepare() -> Path | None:
                 refusals.append(f"{name}: {error}")
                 continue
         return SERVER
-    _say_loudly(refusals)
+    _warn(refusals)
     return None
 
 
@@ -162,7 +162,7 @@ def _is_our_version(server: Path) -> bool:
     return asked.returncode == 0 and VERSION in asked.stdout
 
 
-def _say_loudly(refusals: list[str]) -> None:
+def _warn(refusals: list[str]) -> None:
     bar = "!" * 100
     print(bar)
     print("toxiproxy: NO SERVER. The tests that cut and slow connections will be skipped")

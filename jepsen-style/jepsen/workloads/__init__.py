@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from jepsen.workloads.acting import Acting
-from jepsen.workloads.base import Arena, Workload
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import Workload
 from jepsen.workloads.exactly_once import ExactlyOnce
 from jepsen.workloads.fenced import Fenced, Unfenced
 from jepsen.workloads.fifos import Fifos
@@ -23,7 +23,7 @@ from jepsen.workloads.watch import Watch
 
 __all__ = ["WORKLOADS", "Arena", "Workload", "make"]
 
-_SINGLE: Final[tuple[type[Acting], ...]] = (
+_SINGLE: Final[tuple[type[Workload], ...]] = (
     Locks,
     SharedLocks,
     MultiLocks,
@@ -40,7 +40,7 @@ _SINGLE: Final[tuple[type[Acting], ...]] = (
     ExactlyOnce,
     Naive,
 )
-_MIXED: Final[tuple[type[Acting], ...]] = (
+_MIXED: Final[tuple[type[Workload], ...]] = (
     MultiLocks,
     Semaphores,
     Tickets,
@@ -61,7 +61,7 @@ WORKLOADS: Final[dict[str, Callable[..., Workload]]] = {
     **{kind.name: kind for kind in _SINGLE},
     Mixed.name: _mixed,
 }
-"""Creates each workload, with keyword arguments of `Acting`; a workload can be used for one run."""
+"""Creates each workload, with keyword arguments of `Workload`; a workload can be used for one run."""
 
 
 def make(name: str, **options: Any) -> Workload:

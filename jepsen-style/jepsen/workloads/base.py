@@ -1,120 +1,191 @@
-"""The interface of workloads, and the environment of their clients."""
+"""The common part of workloads: concurrent clients, and their sessions.
+
+All requests are recorded.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, Final
 
-from jepsen.history import Recorder
+from jepsen.calls import call
+from jepsen.clients import Ask, Client, Links, Reply
+from jepsen.history import Type
 from jepsen.verdicts import Checker
+from jepsen.workloads.arena import Arena
+
+SETTLE_S: Final = 30.0
+"""Time limit for repeating an operation after the end of all faults; by then it must succeed."""
+
+RETRY_S: Final = 6.0
+"""Time for which a client with retries repeats an operation under faults."""
+
+ReplyFilter = Callable[[Ask, Reply], Reply]
 
 
-class Arena:
-    """The environment of the clients.
-
-    A *slot* is a place for clients. It has its own link to every node, so it can be separated from
-    a single node. It can also be paused, like the machine of a client.
-
-    Args:
-        recorder: records requests and responses.
-        rng: the only source of random numbers; use `lots` for independent ones.
-        endpoints: base URLs by node, one for each slot: `"n1" -> ("http://127.0.0.1:4101", …)`.
-
-    Attributes:
-        stop: set when workloads must end.
-        outside: nodes that do not belong to the cluster now; clients do not use them.
-    """
-
-    def __init__(
-        self, recorder: Recorder, rng: random.Random, endpoints: Mapping[str, Sequence[str]]
-    ):
-        counts = {len(urls) for urls in endpoints.values()}
-        if len(counts) != 1 or not min(counts):
-            raise ValueError(f"every node needs one URL per slot: {dict(endpoints)}")
-        self.recorder = recorder
-        self.rng = rng
-        self.endpoints = {node: tuple(urls) for node, urls in endpoints.items()}
-        self.stop = asyncio.Event()
-        self.outside: set[str] = set()
-        self._seed = rng.getrandbits(64)
-        self._awake = [asyncio.Event() for _ in range(min(counts))]
-        for event in self._awake:
-            event.set()
-
-    @property
-    def slots(self) -> int:
-        """Return the number of slots; they are numbered from 0."""
-        return len(self._awake)
-
-    @property
-    def nodes(self) -> tuple[str, ...]:
-        """Return the names of the nodes in order."""
-        return tuple(node for node in self.endpoints if node not in self.outside)
-
-    def url(self, slot: int, node: str) -> str:
-        """Return the base URL of a node for the clients of a slot."""
-        return self.endpoints[node][slot]
-
-    def lots(self, name: str) -> random.Random:
-        """Return a random number generator that only depends on the seed and the name."""
-        return random.Random(f"{self._seed}/{name}")
-
-    def pause(self, slot: int) -> None:
-        """Pause the clients of a slot when they call `breathe`. Used by nemeses."""
-        self._awake[slot].clear()
-
-    def resume(self, slot: int) -> None:
-        """Resume the clients of a slot."""
-        self._awake[slot].set()
-
-    def is_paused(self, slot: int) -> bool:
-        """Return whether the clients of a slot are paused."""
-        return not self._awake[slot].is_set()
-
-    async def breathe(self, slot: int) -> None:
-        """Wait while the slot is paused. Clients call this wherever their machine could be
-        suspended, especially between receiving a grant and using it.
-        """
-        await self._awake[slot].wait()
-
-    async def rest(self, seconds: float) -> bool:
-        """Wait, but at most until the end of the run.
-
-        Returns:
-            Whether the run continues.
-        """
-        try:
-            async with asyncio.timeout(seconds):
-                await self.stop.wait()
-        except TimeoutError:
-            return True
-        return False
-
-
-class Workload(Protocol):
+class Workload(ABC):
     """The operations of clients, and their checkers.
 
     The runner calls `prepare`, then `run` under faults until it has set `arena.stop`, ends all
     faults, calls `settle`, and passes the whole history to each of `checkers`.
 
-    Attributes:
-        name: as in `WORKLOADS`.
+    Args:
+        pace_s: mean pause of a client between two operations.
+        clients: number of clients; by default chosen by the workload.
+        reply_filter: see `Links`.
     """
 
-    name: str
+    name = ""
+    clients = 6
 
+    def __init__(
+        self,
+        *,
+        pace_s: float = 0.12,
+        clients: int | None = None,
+        reply_filter: ReplyFilter | None = None,
+    ):
+        self.pace_s = pace_s
+        if clients is not None:
+            self.clients = clients
+        self.sessions: list[KeptSession] = []
+        self._reply_filter = reply_filter
+
+    def links(self, arena: Arena) -> Links:
+        """Return connections for one phase; closed at the end of the block."""
+        return Links(arena, self._reply_filter)
+
+    async def prepare(self, arena: Arena) -> None:  # noqa: B027 - most need nothing
+        """Create the objects that the workload needs."""
+
+    async def run(self, arena: Arena) -> None:
+        """Run all clients."""
+        async with self.links(arena) as links:
+            await together(self.tasks(links))
+
+    async def settle(self, arena: Arena) -> None:  # noqa: B027 - some leave nothing
+        """End remaining work, and read the final state."""
+
+    @abstractmethod
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+        """Return the concurrent activities of the run."""
+
+    @abstractmethod
     def checkers(self) -> Sequence[Checker]:
         """Return the checkers for this workload. They share no state with a run."""
 
-    async def prepare(self, arena: Arena) -> None:
-        """Create the objects that the workload needs, before the first fault."""
+    async def pause(self, client: Client) -> bool:
+        """Pause between two operations, and while the slot is paused.
 
-    async def run(self, arena: Arena) -> None:
-        """Run the clients until shortly after `arena.stop` is set."""
-
-    async def settle(self, arena: Arena) -> None:
-        """After the end of all faults: finish remaining work, read the final state, end sessions.
-        All of this is recorded.
+        Returns:
+            Whether the run continues.
         """
+        arena = client.arena
+        if not await arena.rest(self.pace_s * client.rng.uniform(0.3, 1.7)):
+            return False
+        await wait_unless_stopped(arena, client.slot)
+        return not arena.stop.is_set()
+
+    def unique(self, arena: Arena, *parts: object) -> str:
+        """Return a name that no other run on the same cluster uses."""
+        suffix = arena.rng_for(self.name).getrandbits(32)
+        return "/".join([self.name, f"{suffix:08x}", *map(str, parts)])
+
+    def kept(self, client: Client, ttl_ms: int) -> KeptSession:
+        """Return a session for a client; `close_sessions` ends it."""
+        self.sessions.append(KeptSession(client, ttl_ms))
+        return self.sessions[-1]
+
+    async def close_sessions(self, client: Client) -> None:
+        """End all remaining sessions. Called after the end of all faults."""
+        for kept in self.sessions:
+            if kept.session is not None:
+                await call(client, "session.close", kept.session, retry_s=SETTLE_S)
+                kept.session = None
+
+
+class KeptSession:
+    """A session of the cluster, and a process that renews it.
+
+    Attributes:
+        session: its id; None if there is none.
+        is_asleep: it is currently not renewed.
+    """
+
+    def __init__(self, client: Client, ttl_ms: int):
+        self.ttl_ms = ttl_ms
+        self.session: str | None = None
+        self.is_asleep = False
+        self._client = client
+        self._keeper = client.links.client(client.slot, f"{client.name}/keeper")
+
+    async def open(self) -> str | None:
+        """Return the session; open a new one if there is none. Return None if this fails."""
+        if self.session is None:
+            reply = await call(self._client, "session.open", retry_s=RETRY_S, ttl_ms=self.ttl_ms)
+            if reply.is_ok:
+                self.session = str(reply.body["session"])
+        return self.session
+
+    async def give_up(self) -> None:
+        """Close the session, because its grants are unknown, or to test its end."""
+        if self.session is not None:
+            session, self.session = self.session, None
+            await call(self._client, "session.close", session, retry_s=RETRY_S)
+
+    def drop(self) -> None:
+        """Stop using the session without closing it, as after a crash; it ends by its TTL."""
+        self.session = None
+
+    async def learn(self, reply: Reply) -> None:
+        """Update the state from the response to a write of the session."""
+        if reply.outcome is Type.INFO:
+            await self.give_up()
+        elif reply.error in {"session_expired", "session_not_found"}:
+            self.drop()
+
+    async def keep(self) -> None:
+        """Renew the session until the end of the run."""
+        arena = self._client.arena
+        while await arena.rest(self.ttl_ms / 4_000):
+            await wait_unless_stopped(arena, self._client.slot)
+            session = self.session
+            if session is None or self.is_asleep or arena.stop.is_set():
+                continue
+            reply = await call(
+                self._keeper,
+                "session.keepalive",
+                session,
+                retry_s=self.ttl_ms / 3_000,
+                timeout_s=self.ttl_ms / 4_000,
+            )
+            if reply.status in {404, 410} and session == self.session:
+                self.drop()
+
+
+async def together(tasks: Iterable[Awaitable[Any]]) -> None:
+    """Run several activities concurrently; the first exception cancels the others."""
+    async with asyncio.TaskGroup() as group:
+        for task in tasks:
+            group.create_task(_as_coroutine(task))
+
+
+async def wait_unless_stopped(arena: Arena, slot: int) -> None:
+    """Wait while the slot is paused, but at most until the end of the run."""
+    if not arena.is_paused(slot):
+        return
+    waits = [
+        asyncio.ensure_future(arena.wait_resumed(slot)),
+        asyncio.ensure_future(arena.stop.wait()),
+    ]
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for wait in waits:
+            wait.cancel()
+
+
+async def _as_coroutine(task: Awaitable[Any]) -> None:
+    await task

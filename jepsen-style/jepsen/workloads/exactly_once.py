@@ -18,8 +18,8 @@ from jepsen.checkers.locks import Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload
 from jepsen.workloads.jobs import list_jobs
 
 TTL_MS: Final = 600_000
@@ -35,7 +35,7 @@ class Sent(NamedTuple):
     fields: dict[str, Any]
 
 
-class ExactlyOnce(Acting):
+class ExactlyOnce(Workload):
     """Clients that send requests of many kinds, and repeat earlier ones of their own and of others."""
 
     name = "exactly-once"
@@ -51,13 +51,16 @@ class ExactlyOnce(Acting):
     async def prepare(self, arena: Arena) -> None:
         async with self.links(arena) as links:
             client = links.client(0, f"{self.name}/prepare")
-            semaphore, fifo = self._thing(arena, "semaphore"), self._thing(arena, "fifo")
+            semaphore, fifo = (
+                self._object_name(arena, "semaphore"),
+                self._object_name(arena, "fifo"),
+            )
             await call(client, "semaphore.set", semaphore, retry_s=SETTLE_S, limit=1_000)
             await call(client, "fifo.make", fifo, retry_s=SETTLE_S, wait_timeout_ms=0)
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
-            yield self._act(links, number)
+            yield self._run_client(links, number)
 
     async def settle(self, arena: Arena) -> None:
         """Repeat many requests once more, then read the results."""
@@ -66,21 +69,23 @@ class ExactlyOnce(Acting):
             some = min(len(self._sent), REPEATED_AT_END)
             for sent in client.rng.sample(self._sent, some):
                 await self._send(client, sent, SETTLE_S)
-            await list_jobs(client, self._thing(arena, "tube"), SETTLE_S)
-            await call(client, "semaphore.read", self._thing(arena, "semaphore"), retry_s=SETTLE_S)
+            await list_jobs(client, self._object_name(arena, "tube"), SETTLE_S)
+            await call(
+                client, "semaphore.read", self._object_name(arena, "semaphore"), retry_s=SETTLE_S
+            )
             for session in self._sessions:
                 await call(client, "session.close", session, retry_s=SETTLE_S)
 
-    def _thing(self, arena: Arena, kind: str) -> str:
+    def _object_name(self, arena: Arena, kind: str) -> str:
         return self.unique(arena, kind)
 
-    async def _act(self, links: Links, number: int) -> None:
+    async def _run_client(self, links: Links, number: int) -> None:
         client = links.client(number, f"{self.name}/{number}")
         # A second client sends the same request to another node at the same time.
         twin = links.client(number + 1, f"{self.name}/{number}/twin")
         session: str | None = None
         count = 0
-        while await self.goes_on(client):
+        while await self.pause(client):
             if session is None:
                 opened = await call(client, "session.open", retry_s=RETRY_S, ttl_ms=TTL_MS)
                 if opened.is_ok:
@@ -112,17 +117,25 @@ class ExactlyOnce(Acting):
         arena, rng = client.arena, client.rng
         kinds: tuple[tuple[str, str, dict[str, Any]], ...] = (
             ("session.open", "", {"ttl_ms": TTL_MS}),
-            ("lock.acquire", self._thing(arena, f"lock/{rng.randrange(20)}"), {"session": session}),
-            ("semaphore.acquire", self._thing(arena, "semaphore"), {"session": session}),
+            (
+                "lock.acquire",
+                self._object_name(arena, f"lock/{rng.randrange(20)}"),
+                {"session": session},
+            ),
+            ("semaphore.acquire", self._object_name(arena, "semaphore"), {"session": session}),
             (
                 "ticket.issue",
-                self._thing(arena, "resource"),
+                self._object_name(arena, "resource"),
                 {"session": session, "ticket": name, "data": name},
             ),
-            ("ticket.claim", self._thing(arena, "resource"), {"session": session, "another": True}),
-            ("fifo.join", self._thing(arena, "fifo"), {}),
-            ("job.put", self._thing(arena, "tube"), {"body": f"{self.name}/{name}"}),
-            ("job.reserve", self._thing(arena, "tube"), {"session": session}),
+            (
+                "ticket.claim",
+                self._object_name(arena, "resource"),
+                {"session": session, "another": True},
+            ),
+            ("fifo.join", self._object_name(arena, "fifo"), {}),
+            ("job.put", self._object_name(arena, "tube"), {"body": f"{self.name}/{name}"}),
+            ("job.reserve", self._object_name(arena, "tube"), {"session": session}),
         )
         f, key, fields = rng.choice(kinds)
         return Sent(f, key, client.new_key(), fields)

@@ -18,8 +18,8 @@ from jepsen.checkers.locks import MutualExclusion, Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, Acting, KeptSession, unpaused
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, KeptSession, Workload, wait_unless_stopped
 
 TTL_MS: Final = 800
 WAIT_MS: Final = 2_000
@@ -77,7 +77,7 @@ class Store:
         self._newest[item] = max(newest, token)
 
 
-class Fenced(Acting):
+class Fenced(Workload):
     """Two items, each protected by a lock of the same name."""
 
     name = "fenced"
@@ -92,21 +92,21 @@ class Fenced(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [FencedStore(), MutualExclusion(), Tokens(), Sessions()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            seat = self.seat(client, TTL_MS)
-            yield self._update(client, seat, number)
-            yield seat.keep()
+            kept = self.kept(client, TTL_MS)
+            yield self._update(client, kept, number)
+            yield kept.keep()
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
-            await self.end_seats(links.client(0, f"{self.name}/settle"))
+            await self.close_sessions(links.client(0, f"{self.name}/settle"))
 
-    async def _update(self, client: Client, seat: KeptSession, number: int) -> None:
+    async def _update(self, client: Client, kept: KeptSession, number: int) -> None:
         cycle = 0
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             # Two clients always use the same item and pause there, however short the run is.
@@ -115,11 +115,11 @@ class Fenced(Acting):
                 client, "lock.acquire", item, retry_s=RETRY_S, session=session, wait_ms=WAIT_MS
             )
             if not reply.is_ok:
-                await seat.learn(reply)
+                await kept.learn(reply)
                 continue
             cycle += 1
             stalls = number < self.count and cycle % 4 == 1
-            await self._change(client, seat, item, reply.body["token"], stalls=stalls)
+            await self._change(client, kept, item, reply.body["token"], stalls=stalls)
             released = await call(
                 client,
                 "lock.release",
@@ -128,10 +128,10 @@ class Fenced(Acting):
                 session=session,
                 token=reply.body["token"],
             )
-            await seat.learn(released)
+            await kept.learn(released)
 
     async def _change(
-        self, client: Client, seat: KeptSession, item: str, token: int, *, stalls: bool
+        self, client: Client, kept: KeptSession, item: str, token: int, *, stalls: bool
     ) -> None:
         """Read, pause, and write, whatever happened to the lock in the meantime."""
         try:
@@ -140,10 +140,10 @@ class Fenced(Acting):
             client.note("store.read", item, {"token": token}, _problem(refused), "fenced")
             return
         client.note("store.read", item, {"token": token}, {"value": read})
-        seat.is_asleep = stalls
+        kept.is_asleep = stalls
         await client.arena.rest(STALL_S if stalls else self.pace_s * client.rng.random())
-        await unpaused(client.arena, client.slot)
-        seat.is_asleep = False
+        await wait_unless_stopped(client.arena, client.slot)
+        kept.is_asleep = False
         self._written += 1
         value = f"{client.name}-{self._written}"
         asked = {"token": token, "read": read, "value": value}

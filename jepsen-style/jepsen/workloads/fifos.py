@@ -14,8 +14,8 @@ from jepsen.checkers.locks import Tokens
 from jepsen.checkers.order import Turns
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload
 
 TIMES_MS: Final[dict[str, Any]] = {
     "wait_timeout_ms": 60_000,
@@ -30,7 +30,7 @@ SETTLE_TURNS_MAX: Final = 200
 """The same after the end of all faults: every abandoned ticket first needs its time to accept."""
 
 
-class Fifos(Acting):
+class Fifos(Workload):
     """Clients of two fifos, and one that reads the tickets of others."""
 
     name = "fifos"
@@ -50,11 +50,11 @@ class Fifos(Acting):
             for name in self._names(arena):
                 await call(client, "fifo.make", name, retry_s=SETTLE_S, **TIMES_MS)
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
             yield self._stand(client, RETRY_S if number % 2 else 0.0)
-        yield self._look(links.client(0, f"{self.name}/look"))
+        yield self._read(links.client(0, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
         """Take turns until the queues are empty, then read every ticket once more."""
@@ -73,7 +73,7 @@ class Fifos(Acting):
 
     async def _stand(self, client: Client, retry_s: float) -> None:
         rng, names = client.rng, self._names(client.arena)
-        while await self.goes_on(client):
+        while await self.pause(client):
             name = rng.choice(names)
             joined = await call(client, "fifo.join", name, retry_s=retry_s)
             if not joined.is_ok:
@@ -97,11 +97,11 @@ class Fifos(Acting):
             )
             if reply.is_ok:
                 break
-            if reply.status == 404 or not await self.goes_on(client):
+            if reply.status == 404 or not await self.pause(client):
                 return
         else:
             return
-        await self.goes_on(client)
+        await self.pause(client)
         if rng.random() < 0.08:
             # The client never reports that it is done.
             return
@@ -114,8 +114,8 @@ class Fifos(Acting):
             token=reply.body["token"],
         )
 
-    async def _look(self, client: Client) -> None:
-        while await self.goes_on(client):
+    async def _read(self, client: Client) -> None:
+        while await self.pause(client):
             if self._seen:
                 name, ticket = client.rng.choice(self._seen[-8:])
                 await call(client, "fifo.read", name, ticket=ticket)

@@ -19,8 +19,8 @@ from jepsen.checkers.locks import Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Ask, Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, KeptSession
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTRS_MS: Final = (1_000, 1_500, 3_000)
 SESSION_TTL_MS: Final = 1_500
@@ -30,7 +30,7 @@ KEPT: Final = 30
 """Number of recent jobs from which clients select one to cancel or read."""
 
 
-class Jobs(Acting):
+class Jobs(Workload):
     """Two producers, some workers (half of them with a session), and a client that cancels, kicks
     and reads.
     """
@@ -47,25 +47,25 @@ class Jobs(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [JobsChecker(), LinearJobs(), Tokens(), Sessions(), Durability()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.producers):
             client = links.client(number, f"{self.name}/producer/{number}")
             yield self._produce(client, RETRY_S if number % 2 else 0.0)
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
             if number % 2:
-                seat = self.seat(client, SESSION_TTL_MS)
-                yield self._work(client, seat)
-                yield seat.keep()
+                kept = self.kept(client, SESSION_TTL_MS)
+                yield self._work(client, kept)
+                yield kept.keep()
             else:
                 yield self._work(client, None)
-        yield self._meddle(links.client(0, f"{self.name}/meddler"))
+        yield self._administer(links.client(0, f"{self.name}/meddler"))
 
     async def settle(self, arena: Arena) -> None:
         """Reserve and end all remaining jobs, then list the tubes, which should be empty."""
         async with self.links(arena) as links:
             client = links.client(0, f"{self.name}/settle")
-            await self.end_seats(client)
+            await self.close_sessions(client)
             for tube in self._tubes(arena):
                 await self._drain(client, tube)
                 await list_jobs(client, tube, SETTLE_S)
@@ -75,7 +75,7 @@ class Jobs(Acting):
 
     async def _produce(self, client: Client, retry_s: float) -> None:
         rng, number = client.rng, 0
-        while await self.goes_on(client):
+        while await self.pause(client):
             number += 1
             tube = rng.choice(self._tubes(client.arena))
             fields: dict[str, Any] = {
@@ -90,12 +90,12 @@ class Jobs(Acting):
             if reply.is_ok:
                 self._put.append((tube, reply.body["job"]))
 
-    async def _work(self, client: Client, seat: KeptSession | None) -> None:
+    async def _work(self, client: Client, kept: KeptSession | None) -> None:
         rng = client.rng
-        while await self.goes_on(client):
+        while await self.pause(client):
             fields: dict[str, Any] = {"limit": rng.choice((1, 1, 2, 3))}
-            if seat is not None:
-                session = await seat.open()
+            if kept is not None:
+                session = await kept.open()
                 if session is None:
                     continue
                 fields["session"] = session
@@ -109,20 +109,20 @@ class Jobs(Acting):
             except TimeoutError:
                 continue
             if not reply.is_ok:
-                if seat is not None:
-                    await seat.learn(reply)
+                if kept is not None:
+                    await kept.learn(reply)
                 continue
-            if seat is not None and rng.random() < 0.04:
+            if kept is not None and rng.random() < 0.04:
                 # A simulated crash with all its reservations; the cluster only notices that it is
                 # silent.
-                seat.drop()
+                kept.drop()
                 continue
             for job in reply.body["jobs"]:
                 await self._finish(client, tube, job["job"], job["token"])
 
     async def _finish(self, client: Client, tube: str, job: int, token: int) -> None:
         rng = client.rng
-        await self.goes_on(client)
+        await self.pause(client)
         if rng.random() < 0.15:
             await call(client, "job.touch", tube, retry_s=RETRY_S, job=job, token=token)
         end = rng.choices(
@@ -138,9 +138,9 @@ class Jobs(Acting):
             )
             await call(client, end, tube, retry_s=RETRY_S, job=job, token=token, **delay)
 
-    async def _meddle(self, client: Client) -> None:
+    async def _administer(self, client: Client) -> None:
         rng = client.rng
-        while await self.goes_on(client):
+        while await self.pause(client):
             tube = rng.choice(self._tubes(client.arena))
             what = rng.choices(("cancel", "read", "kick", "kick_tube"), (3, 5, 2, 1))[0]
             if what == "kick_tube":

@@ -5,37 +5,40 @@ Each uses its own names.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, Final
 
+from jepsen.clients import Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import Acting, Warp, together
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import ReplyFilter, Workload
 
 SLOWER: Final = 3.0
 CLIENTS: Final = 3
 
 
-class Mixed:
+class Mixed(Workload):
     """All workloads run concurrently; their checkers get the whole history.
 
     Args:
         parts: functions that create the workloads.
         pace_s: mean pause of a client between two operations.
-        warp: see `Links`.
+        reply_filter: see `Links`.
     """
 
     name = "mixed"
 
     def __init__(
         self,
-        parts: Mapping[str, Callable[..., Acting]],
+        parts: Mapping[str, Callable[..., Workload]],
         *,
         pace_s: float = 0.12,
-        warp: Warp | None = None,
+        reply_filter: ReplyFilter | None = None,
     ):
+        super().__init__()
         self._parts = [
-            make(pace_s=SLOWER * pace_s, clients=CLIENTS, warp=warp) for make in parts.values()
+            make(pace_s=SLOWER * pace_s, clients=CLIENTS, reply_filter=reply_filter)
+            for make in parts.values()
         ]
 
     def checkers(self) -> Sequence[Checker]:
@@ -47,8 +50,8 @@ class Mixed:
         for part in self._parts:
             await part.prepare(arena)
 
-    async def run(self, arena: Arena) -> None:
-        await together(part.run(arena) for part in self._parts)
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+        return (part.run(links.arena) for part in self._parts)
 
     async def settle(self, arena: Arena) -> None:
         for part in self._parts:

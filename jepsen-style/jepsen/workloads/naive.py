@@ -17,8 +17,8 @@ from jepsen.calls import call
 from jepsen.checkers.uses import OneHolder
 from jepsen.clients import Client, Links, Reply
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, unpaused
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload, wait_unless_stopped
 
 TTL_MS: Final = 1_000
 WAIT_MS: Final = 400
@@ -30,7 +30,7 @@ Repeated = tuple[Reply, int]
 """The second response, and the time of the history at which its request was sent."""
 
 
-class Naive(Acting):
+class Naive(Workload):
     """Three clients each for a lock, a semaphore, a ticket and a tube."""
 
     name = "naive"
@@ -50,7 +50,7 @@ class Naive(Acting):
             await call(client, "semaphore.set", name, retry_s=SETTLE_S, limit=UNITS)
             await call(client, "job.put", name, retry_s=SETTLE_S, body="work", ttr_ms=TTL_MS)
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client, kind = links.client(number, f"{self.name}/{number}"), KINDS[number % len(KINDS)]
             yield self._work(client) if kind == "job" else self._hold(client, kind)
@@ -70,7 +70,7 @@ class Naive(Acting):
     async def _hold(self, client: Client, kind: str) -> None:
         name = self.unique(client.arena)
         acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
-        while await self.goes_on(client):
+        while await self.pause(client):
             opened, _ = await self._twice(client, "session.open", "", ttl_ms=TTL_MS)
             if not opened.is_ok:
                 continue
@@ -97,7 +97,7 @@ class Naive(Acting):
 
     async def _work(self, client: Client) -> None:
         tube = self.unique(client.arena)
-        while await self.goes_on(client):
+        while await self.pause(client):
             reserved, _ = await self._twice(client, "job.reserve", tube, wait_ms=WAIT_MS)
             for job in reserved.body["jobs"] if reserved.is_ok else ():
                 grant = {"job": job["job"], "token": job["token"]}
@@ -110,7 +110,7 @@ class Naive(Acting):
     async def _use(
         self,
         client: Client,
-        thing: str,
+        target: str,
         grant: dict[str, Any],
         renew: Callable[[], Awaitable[Repeated]],
         renewed_ns: int,
@@ -118,7 +118,7 @@ class Naive(Acting):
         """Use a grant for some renewals, and sometimes for the rest of the TTL."""
         began_ns = _now_ns(client)
         for _ in range(client.rng.choice((0, 1, 2, 12))):
-            await unpaused(client.arena, client.slot)
+            await wait_unless_stopped(client.arena, client.slot)
             if not await client.arena.rest(self.pace_s):
                 break
             renewed, sent_ns = await renew()
@@ -128,12 +128,12 @@ class Naive(Acting):
         else:
             await client.arena.rest(TTL_MS / 1_000 * client.rng.choice((0, 0, 1)))
         times = {"began_ns": began_ns, "renewed_ns": renewed_ns, "ttl_ms": TTL_MS}
-        client.note("grant.use", thing, grant | times, {})
+        client.note("grant.use", target, grant | times, {})
 
     async def _issue(self, client: Client) -> None:
         """Issue the ticket under one session after another."""
         name = self.unique(client.arena)
-        while await self.goes_on(client):
+        while await self.pause(client):
             opened = await call(client, "session.open", retry_s=RETRY_S, ttl_ms=3 * TTL_MS)
             if opened.is_ok:
                 session = opened.body["session"]

@@ -13,8 +13,8 @@ from jepsen.checkers.durability import Durability
 from jepsen.checkers.rooms import Places
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload
 
 SETTINGS: Final[dict[str, Any]] = {
     "window_size": 4,
@@ -27,7 +27,7 @@ PLACES_KEPT: Final = 12
 SHOWN_AT_END: Final = 300
 
 
-class Rooms(Acting):
+class Rooms(Workload):
     """Clients that join one room and request their status, and one that reads the room."""
 
     name = "rooms"
@@ -44,11 +44,11 @@ class Rooms(Acting):
             client = links.client(0, f"{self.name}/prepare")
             await call(client, "room.set", self.unique(arena), retry_s=SETTLE_S, **SETTINGS)
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
             yield self._visit(client, RETRY_S if number % 2 else 0.0)
-        yield self._look(links.client(0, f"{self.name}/look"))
+        yield self._read(links.client(0, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
@@ -61,7 +61,7 @@ class Rooms(Acting):
     async def _visit(self, client: Client, retry_s: float) -> None:
         rng, name = client.rng, self.unique(client.arena)
         places: list[tuple[int, str]] = []
-        while await self.goes_on(client):
+        while await self.pause(client):
             if not places or rng.random() < 0.2:
                 reply = await call(client, "room.join", name, retry_s=retry_s)
                 if reply.is_ok:
@@ -81,6 +81,6 @@ class Rooms(Acting):
             shown={"position": position},
         )
 
-    async def _look(self, client: Client) -> None:
-        while await self.goes_on(client):
+    async def _read(self, client: Client) -> None:
+        while await self.pause(client):
             await call(client, "room.read", self.unique(client.arena))

@@ -17,15 +17,15 @@ from jepsen.checkers.semaphores import Capacity
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, KeptSession
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTLS_MS: Final = (1_500, 3_000, 6_000)
 LIMITS: Final = (2, 3, 4)
 RESIZE: Final = 0.04
 
 
-class Semaphores(Acting):
+class Semaphores(Workload):
     """Clients of two semaphores, and one that reads them and sometimes changes a limit."""
 
     name = "semaphores"
@@ -41,28 +41,28 @@ class Semaphores(Acting):
             for name in self._names(arena):
                 await call(client, "semaphore.set", name, retry_s=SETTLE_S, limit=LIMITS[1])
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            seat = self.seat(client, client.rng.choice(TTLS_MS))
-            yield self._use(client, seat, RETRY_S if number % 2 else 0.0)
-            yield seat.keep()
-        yield self._look(links.client(0, f"{self.name}/look"))
+            kept = self.kept(client, client.rng.choice(TTLS_MS))
+            yield self._use(client, kept, RETRY_S if number % 2 else 0.0)
+            yield kept.keep()
+        yield self._read(links.client(0, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
             client = links.client(0, f"{self.name}/settle")
             await self._read_all(client)
-            await self.end_seats(client)
+            await self.close_sessions(client)
             await self._read_all(client)
 
     def _names(self, arena: Arena) -> list[str]:
         return [self.unique(arena, number) for number in range(self.count)]
 
-    async def _use(self, client: Client, seat: KeptSession, retry_s: float) -> None:
+    async def _use(self, client: Client, kept: KeptSession, retry_s: float) -> None:
         rng, names = client.rng, self._names(client.arena)
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             name = rng.choice(names)
@@ -71,20 +71,20 @@ class Semaphores(Acting):
                 fields["wait_ms"] = rng.randrange(100, 1_500)
             reply = await call(client, "semaphore.acquire", name, retry_s=retry_s, **fields)
             if not reply.is_ok:
-                await seat.learn(reply)
+                await kept.learn(reply)
                 continue
-            await self.goes_on(client)
+            await self.pause(client)
             token = reply.body["token"]
             released = await call(
                 client, "semaphore.release", name, retry_s=retry_s, session=session, token=token
             )
-            await seat.learn(released)
+            await kept.learn(released)
             if rng.random() < 0.03:
-                await seat.give_up()
+                await kept.give_up()
 
-    async def _look(self, client: Client) -> None:
+    async def _read(self, client: Client) -> None:
         names = self._names(client.arena)
-        while await self.goes_on(client):
+        while await self.pause(client):
             name = client.rng.choice(names)
             if client.rng.random() < RESIZE:
                 limit = client.rng.choice(LIMITS)

@@ -16,17 +16,17 @@ from jepsen.checkers.sessions import Sessions as SessionsChecker
 from jepsen.checkers.streams import Streams
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, together, unpaused
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload, together, wait_unless_stopped
 from jepsen.workloads.watching import Stream
 
 TTLS_MS: Final = (300, 600, 1_000, 2_000)
-LOOK_S: Final = 0.1
-LOOKS_MAX: Final = 200
+READ_EVERY_S: Final = 0.1
+READS_MAX: Final = 200
 """Number of reads of a session that is not renewed: for twenty times its TTL."""
 
 
-class Sessions(Acting):
+class Sessions(Workload):
     """Clients that use one short session after another, a reader for each session, and streams."""
 
     name = "sessions"
@@ -40,10 +40,10 @@ class Sessions(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [SessionsChecker(), Streams(), MutualExclusion()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             yield self._live(links.client(number, f"{self.name}/{number}"), number)
-            yield self._look(links.client(number + 1, f"{self.name}/look/{number}"), number)
+            yield self._read(links.client(number + 1, f"{self.name}/look/{number}"), number)
         yield self._renew_many(links.client(0, f"{self.name}/many"))
         prefix = f"/locks/{self.name}/"
         self._streams = [
@@ -70,7 +70,7 @@ class Sessions(Acting):
             return
         session, lock = opened.body["session"], self.unique(client.arena, "last", number)
         await call(client, "lock.acquire", lock, retry_s=SETTLE_S, session=session)
-        for _ in range(LOOKS_MAX):
+        for _ in range(READS_MAX):
             reply = await call(client, "session.read", session, retry_s=SETTLE_S)
             if reply.status in {404, 410}:
                 break
@@ -78,20 +78,20 @@ class Sessions(Acting):
         await call(client, "lock.read", lock, retry_s=SETTLE_S)
 
     async def _live(self, client: Client, number: int) -> None:
-        rng, lives = client.rng, 0
-        while await self.goes_on(client):
-            lives += 1
+        rng, lifetimes = client.rng, 0
+        while await self.pause(client):
+            lifetimes += 1
             ttl_ms = rng.choice(TTLS_MS)
             opened = await call(client, "session.open", retry_s=RETRY_S, ttl_ms=ttl_ms)
             if not opened.is_ok:
                 continue
             session = opened.body["session"]
             self._alive[number] = session
-            lock = self.unique(client.arena, number, lives)
+            lock = self.unique(client.arena, number, lifetimes)
             await call(client, "lock.acquire", lock, session=session)
             for _ in range(rng.choice((0, 1, 3, 8))):
                 await client.arena.rest(ttl_ms / 1_000 * rng.uniform(0.1, 0.8))
-                await unpaused(client.arena, client.slot)
+                await wait_unless_stopped(client.arena, client.slot)
                 renewed = await call(client, "session.keepalive", session)
                 if renewed.status in {404, 410}:
                     break
@@ -101,22 +101,22 @@ class Sessions(Acting):
                 await client.arena.rest(1.5 * ttl_ms / 1_000)
             await call(client, "lock.read", lock)
 
-    async def _look(self, client: Client, number: int) -> None:
-        while await client.arena.rest(LOOK_S * client.rng.uniform(0.3, 1.7)):
+    async def _read(self, client: Client, number: int) -> None:
+        while await client.arena.rest(READ_EVERY_S * client.rng.uniform(0.3, 1.7)):
             if number in self._alive:
                 await call(client, "session.read", self._alive[number])
 
     async def _renew_many(self, client: Client) -> None:
         """Renew several sessions in one step, and fewer each time."""
         rng = client.rng
-        while await self.goes_on(client):
+        while await self.pause(client):
             sessions: list[str] = []
             for _ in range(3):
                 opened = await call(client, "session.open", retry_s=RETRY_S, ttl_ms=TTLS_MS[2])
                 if opened.is_ok:
                     sessions.append(opened.body["session"])
             while sessions and await client.arena.rest(TTLS_MS[2] / 3_000):
-                await unpaused(client.arena, client.slot)
+                await wait_unless_stopped(client.arena, client.slot)
                 await call(client, "session.keepalive_many", sessions=sessions)
                 if rng.random() < 0.3:
                     sessions.pop()

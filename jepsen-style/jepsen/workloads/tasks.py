@@ -16,8 +16,8 @@ from jepsen.checkers.sessions import Sessions
 from jepsen.checkers.tasks import Tasks as TasksChecker
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, KeptSession
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTLS_MS: Final = (1_500, 3_000)
 EVERY_MS: Final = 1_000
@@ -28,7 +28,7 @@ OPEN_TASKS: Final = 8
 DRAIN_TURNS_MAX: Final = 100
 
 
-class Tasks(Acting):
+class Tasks(Workload):
     """One client that puts tasks, some workers, and one that reads the pool."""
 
     name = "tasks"
@@ -66,26 +66,26 @@ class Tasks(Acting):
                 give_back=True,
             )
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         yield self._feed(links.client(0, f"{self.name}/feeder"))
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            seat = self.seat(client, client.rng.choice(TTLS_MS))
-            yield self._work(client, seat)
-            yield seat.keep()
-        yield self._look(links.client(1, f"{self.name}/look"))
+            kept = self.kept(client, client.rng.choice(TTLS_MS))
+            yield self._work(client, kept)
+            yield kept.keep()
+        yield self._read(links.client(1, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
         """Remove the schedules, finish the remaining tasks, read the pool."""
         async with self.links(arena) as links:
             client, pool = links.client(0, f"{self.name}/settle"), self.unique(arena)
-            await self.end_seats(client)
+            await self.close_sessions(client)
             await call(client, "task.read", pool, retry_s=SETTLE_S)
             for overlap in ("skip", "buffer", "allow"):
                 await call(client, "task.remove", pool, retry_s=SETTLE_S, id=f"every-{overlap}")
-            seat = self.seat(client, 60_000)
+            kept = self.kept(client, 60_000)
             for _ in range(DRAIN_TURNS_MAX):
-                session = await seat.open()
+                session = await kept.open()
                 if session is None:
                     continue
                 reply = await call(
@@ -98,11 +98,11 @@ class Tasks(Acting):
                     client, "task.finish", pool, retry_s=SETTLE_S, session=session, tasks=done
                 )
             await call(client, "task.read", pool, retry_s=SETTLE_S)
-            await self.end_seats(client)
+            await self.close_sessions(client)
 
     async def _feed(self, client: Client) -> None:
         pool, numbers = self.unique(client.arena), itertools.count()
-        while await self.goes_on(client):
+        while await self.pause(client):
             missing = OPEN_TASKS - len(self._open)
             if missing <= 0:
                 continue
@@ -111,10 +111,10 @@ class Tasks(Acting):
             tasks = [{"id": id, "data": id} for id in fresh]
             await call(client, "task.put", pool, retry_s=RETRY_S, tasks=tasks)
 
-    async def _work(self, client: Client, seat: KeptSession) -> None:
+    async def _work(self, client: Client, kept: KeptSession) -> None:
         rng, pool = client.rng, self.unique(client.arena)
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             reply = await call(
@@ -126,23 +126,23 @@ class Tasks(Acting):
                 wait_ms=rng.choice((0, 0, 400)),
             )
             if not reply.is_ok:
-                await seat.learn(reply)
+                await kept.learn(reply)
                 continue
             held = [{"id": task["id"], "token": task["token"]} for task in reply.body["tasks"]]
-            await self.goes_on(client)
+            await self.pause(client)
             what = rng.choices(("finish", "release", "nothing", "leave", "die"), (50, 8, 35, 5, 2))
-            await self._then(client, seat, session, what[0], held)
+            await self._then(client, kept, session, what[0], held)
 
     async def _then(
-        self, client: Client, seat: KeptSession, session: str, what: str, held: list[dict[str, Any]]
+        self, client: Client, kept: KeptSession, session: str, what: str, held: list[dict[str, Any]]
     ) -> None:
         """Perform one operation on the tasks of a session."""
         rng, pool = client.rng, self.unique(client.arena)
         if what == "die":
-            seat.drop()
+            kept.drop()
         elif what == "leave":
             reply = await call(client, "task.leave", pool, retry_s=RETRY_S, session=session)
-            await seat.learn(reply)
+            await kept.learn(reply)
         elif what in {"finish", "release"} and held:
             some = rng.sample(held, rng.randrange(1, len(held) + 1))
             reply = await call(
@@ -150,8 +150,8 @@ class Tasks(Acting):
             )
             if reply.is_ok and what == "finish":
                 self._open.difference_update(reply.body["finished"])
-            await seat.learn(reply)
+            await kept.learn(reply)
 
-    async def _look(self, client: Client) -> None:
-        while await self.goes_on(client):
+    async def _read(self, client: Client) -> None:
+        while await self.pause(client):
             await call(client, "task.read", self.unique(client.arena))

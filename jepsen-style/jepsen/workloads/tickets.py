@@ -17,8 +17,8 @@ from jepsen.checkers.sessions import Sessions
 from jepsen.checkers.tickets import Claims
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, KeptSession
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 ISSUER_TTL_MS: Final = 4_000
 CLAIMANT_TTLS_MS: Final = (1_500, 3_000)
@@ -26,7 +26,7 @@ TICKETS: Final = 3
 """Number of tickets per issuer."""
 
 
-class Tickets(Acting):
+class Tickets(Workload):
     """Two issuers, some claimants, and one client that reads."""
 
     name = "tickets"
@@ -36,33 +36,33 @@ class Tickets(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [Claims(), Tokens(), Sessions(), Durability()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.issuers):
             client = links.client(number, f"{self.name}/issuer/{number}")
-            seat = self.seat(client, ISSUER_TTL_MS)
-            yield self._issue(client, seat, number)
-            yield seat.keep()
+            kept = self.kept(client, ISSUER_TTL_MS)
+            yield self._issue(client, kept, number)
+            yield kept.keep()
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            seat = self.seat(client, client.rng.choice(CLAIMANT_TTLS_MS))
-            yield self._claim(client, seat, RETRY_S if number % 2 else 0.0)
-            yield seat.keep()
-        yield self._look(links.client(0, f"{self.name}/look"))
+            kept = self.kept(client, client.rng.choice(CLAIMANT_TTLS_MS))
+            yield self._claim(client, kept, RETRY_S if number % 2 else 0.0)
+            yield kept.keep()
+        yield self._read(links.client(0, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
         async with self.links(arena) as links:
             client = links.client(0, f"{self.name}/settle")
             await call(client, "ticket.read", self.unique(arena), retry_s=SETTLE_S)
-            await self.end_seats(client)
+            await self.close_sessions(client)
             await call(client, "ticket.read", self.unique(arena), retry_s=SETTLE_S)
 
-    async def _issue(self, client: Client, seat: KeptSession, number: int) -> None:
+    async def _issue(self, client: Client, kept: KeptSession, number: int) -> None:
         rng, name = client.rng, self.unique(client.arena)
         changes = 0
         offered: set[str] = set()
         of: str | None = None
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             if session != of:
@@ -90,14 +90,14 @@ class Tickets(Acting):
                 offered.discard(ticket)
             else:
                 continue
-            await seat.learn(reply)
+            await kept.learn(reply)
             if rng.random() < 0.01:
-                await seat.give_up()
+                await kept.give_up()
 
-    async def _claim(self, client: Client, seat: KeptSession, retry_s: float) -> None:
+    async def _claim(self, client: Client, kept: KeptSession, retry_s: float) -> None:
         rng, name = client.rng, self.unique(client.arena)
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             fields: dict[str, Any] = {"session": session}
@@ -107,9 +107,9 @@ class Tickets(Acting):
                 fields["ticket"] = f"{rng.randrange(self.issuers)}-{rng.randrange(TICKETS)}"
             reply = await call(client, "ticket.claim", name, retry_s=retry_s, **fields)
             if not reply.is_ok:
-                await seat.learn(reply)
+                await kept.learn(reply)
                 continue
-            await self.goes_on(client)
+            await self.pause(client)
             released = await call(
                 client,
                 "ticket.release",
@@ -119,10 +119,10 @@ class Tickets(Acting):
                 ticket=reply.body["ticket"],
                 token=reply.body["token"],
             )
-            await seat.learn(released)
+            await kept.learn(released)
             if rng.random() < 0.03:
-                await seat.give_up()
+                await kept.give_up()
 
-    async def _look(self, client: Client) -> None:
-        while await self.goes_on(client):
+    async def _read(self, client: Client) -> None:
+        while await self.pause(client):
             await call(client, "ticket.read", self.unique(client.arena))

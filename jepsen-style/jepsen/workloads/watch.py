@@ -17,15 +17,15 @@ from jepsen.checkers.streams import Streams
 from jepsen.clients import Ask, Client, Links
 from jepsen.history import Type
 from jepsen.verdicts import Checker
-from jepsen.workloads.acting import RETRY_S, SETTLE_S, Acting, KeptSession, together
-from jepsen.workloads.base import Arena
+from jepsen.workloads.arena import Arena
+from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload, together
 from jepsen.workloads.watching import WATCHER, Stream
 
 TTL_MS: Final = 3_000
 POLL_LIMIT: Final = 50
 
 
-class Watch(Acting):
+class Watch(Workload):
     """Clients that create events, streams of several kinds, and one client that polls."""
 
     name = "watch"
@@ -40,7 +40,7 @@ class Watch(Acting):
     def checkers(self) -> Sequence[Checker]:
         return [Streams(), MutualExclusion(), Sessions()]
 
-    def acts(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
+    def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         arena = links.arena
         below = [f"/locks/{self.unique(arena)}/", f"/tubes/{self.unique(arena)}/"]
         kinds: list[dict[str, Any]] = [
@@ -59,15 +59,15 @@ class Watch(Acting):
         yield self._poll(links.client(0, f"{self.name}/poll"), below)
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            seat = self.seat(client, TTL_MS)
-            yield self._act(client, seat)
-            yield seat.keep()
+            kept = self.kept(client, TTL_MS)
+            yield self._run_client(client, kept)
+            yield kept.keep()
 
     async def settle(self, arena: Arena) -> None:
         """End all sessions, then wait until every stream has received this."""
         async with self.links(arena) as links:
             client = links.client(0, f"{self.name}/settle")
-            await self.end_seats(client)
+            await self.close_sessions(client)
             opened = await call(client, "session.open", retry_s=SETTLE_S, ttl_ms=60_000)
             if not opened.is_ok:
                 return
@@ -81,11 +81,11 @@ class Watch(Acting):
                 )
             await call(client, "session.close", session, retry_s=SETTLE_S)
 
-    async def _act(self, client: Client, seat: KeptSession) -> None:
+    async def _run_client(self, client: Client, kept: KeptSession) -> None:
         rng, number = client.rng, 0
         locks = [self.unique(client.arena, number) for number in range(self.count)]
-        while await self.goes_on(client):
-            session = await seat.open()
+        while await self.pause(client):
+            session = await kept.open()
             if session is None:
                 continue
             if rng.random() < 0.3:
@@ -101,7 +101,7 @@ class Watch(Acting):
                 client, "lock.acquire", lock, retry_s=RETRY_S, session=session, wait_ms=300
             )
             if not reply.is_ok:
-                await seat.learn(reply)
+                await kept.learn(reply)
                 continue
             released = await call(
                 client,
@@ -111,13 +111,13 @@ class Watch(Acting):
                 session=session,
                 token=reply.body["token"],
             )
-            await seat.learn(released)
+            await kept.learn(released)
 
     async def _poll(self, client: Client, prefixes: Sequence[str]) -> None:
         """Poll pages of events, and record them like a stream."""
         recorder, name = client.arena.recorder, self.unique(client.arena, "poll")
         wanted = "&".join(f"prefix={quote(prefix, safe='/')}" for prefix in prefixes)
-        while await self.goes_on(client):
+        while await self.pause(client):
             after = "" if self._polled is None else f"&after={self._polled}"
             ask = Ask("GET", f"/v1/events?{wanted}&limit={POLL_LIMIT}{after}", is_read=True)
             node = client.pick()

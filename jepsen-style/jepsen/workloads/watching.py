@@ -16,7 +16,7 @@ import aiohttp
 
 from jepsen.clients import Event, Links
 from jepsen.history import Type
-from jepsen.workloads.acting import unpaused
+from jepsen.workloads.base import wait_unless_stopped
 
 WATCHER: Final = -2
 """Process number of its lines; -1 is the nemesis."""
@@ -55,7 +55,7 @@ class Stream:
         self._prefixes = list(prefixes)
         self._cut_s = cut_s
         self._rest_s = rest_s
-        self._rng = links.arena.lots(f"stream/{name}")
+        self._rng = links.arena.rng_for(f"stream/{name}")
         self._recorder = links.arena.recorder
 
     async def follow(
@@ -74,13 +74,13 @@ class Stream:
         while not over.is_set():
             if until is not None and (self.newest_token >= until or time.monotonic() > deadline):
                 break
-            await unpaused(arena, self._slot)
+            await wait_unless_stopped(arena, self._slot)
             node = self._rng.choice(arena.nodes)
-            why = await self._life(links, node, over, until, deadline)
+            why = await self._follow_stream(links, node, over, until, deadline)
             self._note("watch.end", {"why": why}, node)
             await asyncio.sleep(0.05 * self._rng.uniform(0.5, 1.5))
 
-    async def _life(
+    async def _follow_stream(
         self, links: Links, node: str, over: asyncio.Event, until: int | None, deadline: float
     ) -> str:
         """Use one connection; return why it ended."""
@@ -112,7 +112,7 @@ class Stream:
                             return "ended"
                         if event.what == "bye":
                             return "bye"
-                        self._heard(event, node)
+                        self._on_event(event, node)
                         if until is not None and self.newest_token >= until:
                             return "stopped"
                         if self._rest_s and until is None:
@@ -125,7 +125,7 @@ class Stream:
         finally:
             ends.cancel()
 
-    def _heard(self, event: Event, node: str) -> None:
+    def _on_event(self, event: Event, node: str) -> None:
         if event.what == "open":
             self._note("watch.open", event.data, node)
         elif event.what == "resync":

@@ -22,9 +22,9 @@ from jepsen.preload import clock, disk
 from jepsen.runner import Tools
 from jepsen.tools import toxiproxy_server
 from jepsen.zoo import hunt, table
+from jepsen.zoo.bug import Plant
 from jepsen.zoo.hunt import Found
 from jepsen.zoo.registry import chosen
-from jepsen.zoo.species import Plant
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 

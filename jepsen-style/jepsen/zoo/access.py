@@ -9,7 +9,7 @@ from coterie.api.batch import Batch
 from coterie.gateway import exchange
 from coterie.gateway.auth import access
 from coterie.gateway.auth.principals import Principal
-from jepsen.zoo.species import Plant, replaced
+from jepsen.zoo.bug import Plant, replaced
 
 _TESTS = "tests/gateway/auth/test_access.py"
 

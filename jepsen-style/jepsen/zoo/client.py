@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from coterie.client.rpc.retry import Call, Done
-from jepsen.zoo.species import Plant, replaced
+from jepsen.zoo.bug import Plant, replaced
 
 _TESTS = "tests/client/test_leases.py"
 

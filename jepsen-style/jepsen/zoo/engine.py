@@ -34,7 +34,7 @@ from coterie.wire.frames import (
     TimeoutNow,
     VoteResponse,
 )
-from jepsen.zoo.species import Plant, Real, Simulated, replaced, together
+from jepsen.zoo.bug import Plant, Real, Simulated, replaced, together
 
 Off = AbstractContextManager[Any]
 
@@ -211,9 +211,9 @@ def _snapshot_commits() -> Off:
 
     def receiving(self: Engine, peer: Any, message: Snapshot) -> None:
         receive(self, peer, message)
-        said = min(commits.get((message.term, message.beat), 0), self.last_index)
-        if message.term == self.term and said > self.commit_index:
-            self._SyncObj__raftCommitIndex = said
+        reported = min(commits.get((message.term, message.beat), 0), self.last_index)
+        if message.term == self.term and reported > self.commit_index:
+            self._SyncObj__raftCommitIndex = reported
 
     return together(
         replaced(Engine, _send_snapshot=sending),

@@ -17,7 +17,7 @@ from coterie.machine.primitives.tickets.store import TicketStore
 from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.machine.revocations import Revocations
 from jepsen.checkers.uses import OneHolder
-from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
+from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
 
 Off = AbstractContextManager[Any]
 

@@ -24,8 +24,8 @@ from jepsen.runner import Plan, Tools
 from jepsen.system import COTERIE, System
 from jepsen.verdicts import Verdict
 from jepsen.zoo import serve
+from jepsen.zoo.bug import Plant, Real, Simulated, planted
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import Plant, Real, Simulated, planted
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 
@@ -139,13 +139,13 @@ def by_tests(name: str, *, control: bool = True) -> Found:
     """Run the tests that must find a bug, and, as a control, run them without it."""
     tests = ZOO[name].tested
     assert tests is not None, f"there are no tests for {name}"
-    words = ["-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", tests]
+    arguments = ["-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", tests]
     plant = ["-p", "jepsen.zoo.tested", "--plant", name]
     path = os.pathsep.join([str(ROOT / "cluster"), str(ROOT / "jepsen-style")])
 
     def run(*more: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [sys.executable, *words, *more],
+            [sys.executable, *arguments, *more],
             cwd=ROOT,
             env=os.environ | {"PYTHONPATH": path},
             capture_output=True,
@@ -195,7 +195,7 @@ def replay(plant: Plant, seed: int) -> str:
     """Return the command that repeats this seed of the simulator, and shows its events."""
     hunt = plant.simulated
     assert hunt is not None
-    words = [
+    arguments = [
         "python -m jepsen.simulation",
         f"--ablate {plant.name}",
         f"--profile {hunt.profile}",
@@ -203,10 +203,10 @@ def replay(plant: Plant, seed: int) -> str:
         f"--seeds {seed}",
     ]
     if hunt.nodes is not None:
-        words.append(f"--nodes {hunt.nodes}")
+        arguments.append(f"--nodes {hunt.nodes}")
     if hunt.seconds != 25.0:
-        words.append(f"--seconds {hunt.seconds:g}")
-    return " ".join([*words, "--trace"])
+        arguments.append(f"--seconds {hunt.seconds:g}")
+    return " ".join([*arguments, "--trace"])
 
 
 async def on_processes(
@@ -235,7 +235,7 @@ async def on_processes(
     first = trouble = ""
     for seed in range(most):
         outcome = await runner.run(
-            plan_of(hunt, seed, out, serve.system_of(name)), tools, say=_nothing
+            plan_of(hunt, seed, out, serve.system_of(name)), tools, echo=_nothing
         )
         first = first or outcome.plan.replay
         trouble = trouble or outcome.trouble
@@ -251,7 +251,7 @@ async def on_processes(
     for clean in range(seed + 1):
         key = (hunt.workload, hunt.nemesis, clean, hunt.seconds)
         if key not in calm:
-            without = await runner.run(plan_of(hunt, clean, out, COTERIE), tools, say=_nothing)
+            without = await runner.run(plan_of(hunt, clean, out, COTERIE), tools, echo=_nothing)
             # A run that was not completed does not show that the checks pass without the bug.
             calm[key] = without.trouble or "; ".join(
                 f"{verdict.check}: {verdict.summary}"

@@ -11,7 +11,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.machine import Machine
 from coterie.node import upgrade
 from coterie.node.peers import NodeStatus
-from jepsen.zoo.species import Plant, Simulated, replaced, together
+from jepsen.zoo.bug import Plant, Simulated, replaced, together
 
 Off = AbstractContextManager[Any]
 

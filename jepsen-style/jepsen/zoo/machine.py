@@ -19,7 +19,7 @@ from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms import Rooms
-from jepsen.zoo.species import Plant, Real, Simulated, replaced, together
+from jepsen.zoo.bug import Plant, Real, Simulated, replaced, together
 
 Off = AbstractContextManager[Any]
 
@@ -112,7 +112,7 @@ def _half_freed() -> Off:
 
     def careless(self: Core, session: Session, why: str) -> None:
         kept = list(session.owned)[: (len(session.owned) + 1) // 2]
-        session.owned = {thing: session.owned[thing] for thing in kept}
+        session.owned = {target: session.owned[target] for target in kept}
         end(self, session, why)
 
     return replaced(Core, end=careless)

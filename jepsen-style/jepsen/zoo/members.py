@@ -14,7 +14,7 @@ from coterie.replication.catchup import CatchUp
 from coterie.replication.engine import Engine
 from coterie.replication.membership import MembersLog
 from coterie.storage import copies
-from jepsen.zoo.species import Plant, Simulated, edited, replaced, together
+from jepsen.zoo.bug import Plant, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]
 

@@ -23,7 +23,7 @@ from coterie.node.pending import RequestAnswered
 from coterie.node.proposer import Proposer
 from coterie.node.reads import Reads
 from coterie.storage.identity import Identity
-from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
+from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
 
 Off = AbstractContextManager[Any]
 
@@ -82,11 +82,11 @@ def _always_ready() -> Off:
 
 def _once_leader() -> Off:
     """A former leader reports that it is the leader until it learns of a new one."""
-    tell = Node.status
+    original = Node.status
     led: dict[str, ClusterStatus] = {}
 
     def boast(self: Node) -> ClusterStatus:
-        status = tell(self)
+        status = original(self)
         if status.leader is not None:
             led.pop(status.node, None)
         if status.role == "leader":

@@ -39,7 +39,7 @@ from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.machine.primitives.tickets.resources import Resource
 from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.node import schedules
-from jepsen.zoo.species import Plant, Real, Simulated, edited, replaced
+from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
 
 Off = AbstractContextManager[Any]
 

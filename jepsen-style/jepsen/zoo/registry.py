@@ -17,7 +17,7 @@ from jepsen.zoo import (
     primitives,
     slips,
 )
-from jepsen.zoo.species import Plant
+from jepsen.zoo.bug import Plant
 
 ZOO: Final[Mapping[str, Plant]] = {
     plant.name: plant

@@ -14,11 +14,11 @@ from typing import Final
 
 from coterie import cli
 from jepsen.system import System
+from jepsen.zoo.bug import planted
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import planted
 
 PERMIT: Final = "COTERIE_ZOO"
-_WRONG_WORDS: Final = 2
+_USAGE_ERROR: Final = 2
 
 
 def system_of(name: str) -> System:
@@ -33,11 +33,11 @@ def system_of(name: str) -> System:
         name=name,
         arguments=("-P", "-m", "jepsen.zoo.serve", "--plant", name, "--", "serve"),
         environ=((PERMIT, "1"),),
-        words=f"--plant {name}",
+        options=f"--plant {name}",
     )
 
 
-def main(words: Sequence[str]) -> int:
+def main(arguments: Sequence[str]) -> int:
     """Plant the bug, and run the node until it ends.
 
     Returns:
@@ -46,15 +46,20 @@ def main(words: Sequence[str]) -> int:
     # Removed, because it is not a valid setting of Coterie.
     if os.environ.pop(PERMIT, "") != "1":
         print(f"this node has a planted bug; it requires {PERMIT}=1", file=sys.stderr)
-        return _WRONG_WORDS
-    if len(words) < 3 or words[0] != "--plant" or words[2] != "--" or words[1] not in ZOO:
+        return _USAGE_ERROR
+    if (
+        len(arguments) < 3
+        or arguments[0] != "--plant"
+        or arguments[2] != "--"
+        or arguments[1] not in ZOO
+    ):
         print(
             "use --plant NAME -- serve …; python -m jepsen.zoo --list shows the names",
             file=sys.stderr,
         )
-        return _WRONG_WORDS
-    with planted(ZOO[words[1]]):
-        cli.main(args=list(words[3:]), prog_name="coterie")
+        return _USAGE_ERROR
+    with planted(ZOO[arguments[1]]):
+        cli.main(args=list(arguments[3:]), prog_name="coterie")
     return 0
 
 

@@ -15,7 +15,7 @@ from coterie.client.rpc.retry import Call
 from coterie.node.proposer import Proposer
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotReceiver, SnapshotStore
-from jepsen.zoo.species import Plant, Simulated, edited
+from jepsen.zoo.bug import Plant, Simulated, edited
 
 AHEAD: Final = "cluster time is not ahead"
 DUE: Final = "deadlines are processed"

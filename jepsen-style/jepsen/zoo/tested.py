@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from jepsen.zoo.bug import planted
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import planted
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

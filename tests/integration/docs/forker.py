@@ -28,7 +28,7 @@ from coterie.cli import COMMANDS, PRIMITIVES, main
 PR_SET_PDEATHSIG = 1
 
 
-def serve(desk: Path) -> None:
+def serve(pipes: Path) -> None:
     """Process requests until the process is killed."""
     for name in (*COMMANDS, *PRIMITIVES):
         main.get_command(None, name)  # type: ignore[arg-type]
@@ -37,7 +37,7 @@ def serve(desk: Path) -> None:
     # Collect ended children. Their exit codes were already reported.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     # Also open it for writing, so that reading never reaches the end.
-    door = os.fdopen(os.open(desk / "door", os.O_RDWR), encoding="utf-8")
+    door = os.fdopen(os.open(pipes / "door", os.O_RDWR), encoding="utf-8")
     print("open", flush=True)
     while True:
         request = Path(door.readline().rstrip("\n"))
@@ -51,12 +51,12 @@ def serve(desk: Path) -> None:
 def _answer(request: Path) -> None:
     """Fork again, and report the exit code of the child."""
     shell, folder, count, *rest = request.read_bytes().decode().split("\0")
-    words, variables = rest[: int(count)], rest[int(count) :]
+    arguments, variables = rest[: int(count)], rest[int(count) :]
     pid = os.fork()
     if pid == 0:
         _dies_with_parent()
         environment = dict(line.split("=", 1) for line in variables if "=" in line)
-        os._exit(_become(shell, folder, words, environment))
+        os._exit(_become(shell, folder, arguments, environment))
     _, status = os.waitpid(pid, 0)
     code = os.waitstatus_to_exitcode(status)
     with Path(f"{request}.end").open("w") as end:
@@ -64,7 +64,7 @@ def _answer(request: Path) -> None:
     os._exit(0)
 
 
-def _become(shell: str, folder: str, words: list[str], environment: dict[str, str]) -> int:
+def _become(shell: str, folder: str, arguments: list[str], environment: dict[str, str]) -> int:
     """Run the requested program, and return its exit code."""
     for number, flags in ((0, os.O_RDONLY), (1, os.O_WRONLY), (2, os.O_WRONLY)):
         opened = os.open(f"/proc/{shell}/fd/{number}", flags | os.O_APPEND)
@@ -73,17 +73,17 @@ def _become(shell: str, folder: str, words: list[str], environment: dict[str, st
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
-    sys.argv = words
+    sys.argv = arguments
     if str(Path("/proc/self/fd/1").readlink()).startswith(environment["DESK"]):
         # Flush each line, as on a terminal.
         sys.stdout.isatty = lambda: True  # type: ignore[method-assign]
     try:
-        if words[0] == "coterie":
+        if arguments[0] == "coterie":
             main(prog_name="coterie")
         else:
-            sys.argv = words[1:]
+            sys.argv = arguments[1:]
             sys.path.insert(0, folder)
-            runpy.run_path(words[1], run_name="__main__")
+            runpy.run_path(arguments[1], run_name="__main__")
     except SystemExit as error:
         if error.code is None or isinstance(error.code, int):
             return error.code or 0

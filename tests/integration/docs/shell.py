@@ -47,17 +47,17 @@ class Ran(NamedTuple):
 class Forker:
     """Run the process that forks for examples during the block."""
 
-    def __init__(self, desk: Path):
-        self.desk = desk
+    def __init__(self, pipes: Path):
+        self.pipes = pipes
         self._process: asyncio.subprocess.Process | None = None
 
     async def __aenter__(self) -> Self:
-        os.mkfifo(self.desk / "door")
+        os.mkfifo(self.pipes / "door")
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",
             str(Path(__file__).with_name("forker.py")),
-            str(self.desk),
+            str(self.pipes),
             env=os.environ | {"PYTHONPATH": f"{ROOT / 'cluster'}:{ROOT}"},
             stdout=asyncio.subprocess.PIPE,
             preexec_fn=processes.dies_with_parent(),
@@ -76,13 +76,13 @@ class Shell:
     """A bash process. Use it as an async context manager.
 
     Args:
-        desk: folder of the forker.
+        pipes: folder of the forker.
         folder: working directory.
         variables: environment.
     """
 
-    def __init__(self, desk: Path, folder: Path, variables: dict[str, str]):
-        self._desk = desk
+    def __init__(self, pipes: Path, folder: Path, variables: dict[str, str]):
+        self._pipes = pipes
         self._folder = folder
         self._variables = variables
         self._numbers = itertools.count()
@@ -96,14 +96,14 @@ class Shell:
             "--norc",
             "--noprofile",
             cwd=self._folder,
-            env=inherited | {"DESK": str(self._desk), "NO_COLOR": "1"} | self._variables,
+            env=inherited | {"DESK": str(self._pipes), "NO_COLOR": "1"} | self._variables,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             # Background processes are in the same group, and end with it.
             process_group=0,
             preexec_fn=processes.dies_with_parent(),
         )
-        self._say(FUNCTIONS)
+        self._send(FUNCTIONS)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -116,19 +116,19 @@ class Shell:
         """Run a command. `$?` has the exit code of the previous one."""
         assert self._process is not None
         assert self._process.stdout is not None
-        printed = self._desk / f"printed.{self._folder.name}.{next(self._numbers)}"
-        self._say(
+        printed = self._pipes / f"printed.{self._folder.name}.{next(self._numbers)}"
+        self._send(
             f'(exit $code); {{ {command}\n}} >> "{printed}" 2>&1 < /dev/null; code=$?; echo $code\n'
         )
         try:
             async with asyncio.timeout(ONE_COMMAND_S_MAX):
-                told = await self._process.stdout.readline()
+                response = await self._process.stdout.readline()
         except TimeoutError:
             raise AssertionError(f"it does not end: {command}\n{printed.read_text()}") from None
-        assert told.strip().isdigit(), f"it ended the shell: {command}"
-        return Ran(int(told), printed.read_text(encoding="utf-8", errors="replace"))
+        assert response.strip().isdigit(), f"it ended the shell: {command}"
+        return Ran(int(response), printed.read_text(encoding="utf-8", errors="replace"))
 
-    def _say(self, text: str) -> None:
+    def _send(self, text: str) -> None:
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(text.encode())

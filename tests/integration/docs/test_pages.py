@@ -69,12 +69,12 @@ async def test_the_examples_of_a_page_work(
     folder = tmp_path / re.sub(r"\W", "-", page)
     folder.mkdir()
     variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
-    async with Shell(forker.desk, folder, variables) as shell:
+    async with Shell(forker.pipes, folder, variables) as shell:
         before: str | None = None
         for block in blocks_of(page, text_of(page)):
             if block.is_output:
                 assert before is not None, f"{page}:{block.line}: of what is this the output?"
-                assert is_shown(block.text, before), told(block, block.text, before)
+                assert is_shown(block.text, before), describe(block, block.text, before)
             elif block.is_run and block.language == "console":
                 await run_console(block, shell, place)
             elif block.is_run and block.title:
@@ -84,7 +84,7 @@ async def test_the_examples_of_a_page_work(
                 program.write_text(place.here(block.text), encoding="utf-8")
                 ran = await shell.run(f"python {program.name}")
                 before = place.there(ran.printed)
-                assert ran.code == 0, told(block, "exit code 0", f"{ran.code}\n{before}")
+                assert ran.code == 0, describe(block, "exit code 0", f"{ran.code}\n{before}")
 
 
 async def test_all_metrics_are_documented(cluster: Cluster) -> None:
@@ -95,11 +95,11 @@ async def test_all_metrics_are_documented(cluster: Cluster) -> None:
         async with http.get(url) as response:
             page = await response.text()
     shown = set(re.findall(r"(?m)^# TYPE (coterie_\w+) ", page))
-    told = set(re.findall(r"`(coterie_\w+)`", text_of("reference/metrics.md")))
+    describe = set(re.findall(r"`(coterie_\w+)`", text_of("reference/metrics.md")))
     # These nodes use no TLS, and have no snapshots.
-    told.remove("coterie_tls_certificate_expires_seconds")
-    told -= {"coterie_snapshot_age_seconds", "coterie_snapshot_bytes"}
-    assert {name for name in shown if not name.endswith("_created")} == told
+    describe.remove("coterie_tls_certificate_expires_seconds")
+    describe -= {"coterie_snapshot_age_seconds", "coterie_snapshot_bytes"}
+    assert {name for name in shown if not name.endswith("_created")} == describe
 
 
 def place_of(cluster: Cluster) -> Place:
@@ -111,7 +111,7 @@ def place_of(cluster: Cluster) -> Place:
     return Place({**ports, ".coterie/": f"{cluster.folder}/"})
 
 
-def told(block: Block, shown: str, printed: str) -> str:
+def describe(block: Block, shown: str, printed: str) -> str:
     """Return a readable description."""
     return f"{block.page}:{block.line}\n--- shown\n{shown}\n--- printed\n{printed}"
 

@@ -147,22 +147,22 @@ async def test_jobs_are_shared_with_beanstalkd_clients(cluster: FrontCluster) ->
     node = next(name for name, at in cluster.everywhere("goyaad") if at == there)
     reader, writer = await asyncio.open_connection(*cluster.at(node, "beanstalkd"))
 
-    async def say(line: bytes) -> bytes:
+    async def send(line: bytes) -> bytes:
         writer.write(line + b"\r\n")
         return (await asyncio.wait_for(reader.readline(), CALL_S)).rstrip()
 
-    told = await say(b"put 0 0 60 5\r\nhello")
-    number = told.removeprefix(b"INSERTED ").decode()
+    response = await send(b"put 0 0 60 5\r\nhello")
+    number = response.removeprefix(b"INSERTED ").decode()
     assert await client.next(10 * SECOND_NS) == {"ID": number, "Body": b"hello"}
-    assert await say(b"delete " + number.encode()) == b"NOT_FOUND"
+    assert await send(b"delete " + number.encode()) == b"NOT_FOUND"
     number = await client.put("", b"back")
-    assert await say(b"delete " + number.encode()) == b"DELETED"
+    assert await send(b"delete " + number.encode()) == b"DELETED"
     assert await _error(client.next()) == TIMED_OUT
     await client.put("a name", b"x")
-    told = await say(b"reserve-with-timeout 10")
-    reserved, _, size = told.removeprefix(b"RESERVED ").partition(b" ")
+    response = await send(b"reserve-with-timeout 10")
+    reserved, _, size = response.removeprefix(b"RESERVED ").partition(b" ")
     assert (size, await reader.readexactly(3)) == (b"1", b"x\r\n")
-    assert await say(b"delete " + reserved) == b"DELETED"
+    assert await send(b"delete " + reserved) == b"DELETED"
     assert await client.put("a name") == ""
     await _empty(client)
     writer.close()

@@ -90,12 +90,12 @@ async def test_clients_in_go_while_the_leader_is_killed(cluster: FrontCluster, n
         some = [await process.stdout.readline() for _ in range(TASKS // 4)]
         killed = await cluster.leader()
         await cluster.kill9(killed)
-        rest, said = await process.communicate()
+        rest, output = await process.communicate()
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
-    assert process.returncode == 0, said.decode()
+    assert process.returncode == 0, output.decode()
     lines = [msgspec.json.decode(line, type=Done) for line in (*some, *rest.splitlines())]
     assert {line.task for line in lines} == set(range(1, TASKS + 1))
     assert {line.data for line in lines} == {f"task {id}" for id in range(1, TASKS + 1)}

@@ -62,14 +62,14 @@ def position(token: str) -> int:
     return int(claims["sub"])
 
 
-async def afresh(cluster: FrontCluster) -> None:
+async def reset(cluster: FrontCluster) -> None:
     """Delete the room of the previous test."""
     await cluster.ask("n1", "DELETE", ROOM)
 
 
 async def test_all_nodes_have_the_same_room(cluster: FrontCluster) -> None:
     """The first one creates it, and all nodes accept all tokens."""
-    await afresh(cluster)
+    await reset(cluster)
     async with aiohttp.ClientSession() as session:
         queue = Queue(cluster, session)
         tokens = await asyncio.gather(*(queue.join(node) for node in NAMES * 5))
@@ -95,15 +95,15 @@ async def test_places_survive_the_death_of_the_leader(
     cluster: FrontCluster,
 ) -> None:
     """Joins at the other nodes are delayed, not refused."""
-    await afresh(cluster)
+    await reset(cluster)
     leader = await cluster.leader()
-    living = [name for name in NAMES if name != leader]
+    survivors = [name for name in NAMES if name != leader]
     async with aiohttp.ClientSession() as session:
         queue = Queue(cluster, session)
         before = [await queue.join(node) for node in NAMES]
-        joining = [asyncio.create_task(queue.join(living[place % 2])) for place in range(10)]
+        joining = [asyncio.create_task(queue.join(survivors[place % 2])) for place in range(10)]
         await cluster.kill9(leader)
-        during = await asyncio.gather(*(queue.join(living[place % 2]) for place in range(10)))
+        during = await asyncio.gather(*(queue.join(survivors[place % 2]) for place in range(10)))
         tokens = [*before, *await asyncio.gather(*joining), *during]
         assert sorted(map(position, tokens)) == list(range(1, 24))
         await cluster.make_whole()

@@ -63,7 +63,7 @@ class Fifo:
             return response.status, await response.text()
 
 
-def talking() -> aiohttp.ClientSession:
+def http_session() -> aiohttp.ClientSession:
     """Return a client session without a limit of connections."""
     return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
 
@@ -71,7 +71,7 @@ def talking() -> aiohttp.ClientSession:
 async def test_clients_can_use_any_node(cluster: FrontCluster) -> None:
     """Each operation is at another node."""
     first, second, third = NAMES
-    async with talking() as session:
+    async with http_session() as session:
         fifo = Fifo(cluster, session)
         await fifo.create(first)
         tickets = [await fifo.take(node) for node in (second, third, first)]
@@ -90,10 +90,10 @@ async def test_no_ticket_is_lost_when_the_leader_is_killed(cluster: FrontCluster
     Waiting clients of the leader lose their connection, as with sync. They repeat the request, and
     their position is the same.
     """
-    async with talking() as session:
+    async with http_session() as session:
         fifo = Fifo(cluster, session)
         leader = await cluster.leader()
-        living = [name for name in NAMES if name != leader]
+        survivors = [name for name in NAMES if name != leader]
         await fifo.create(leader, "?accept_timeout=30s")
         tickets = [await fifo.take(NAMES[place % 3]) for place in range(12)]
         assert await fifo.wait(leader, tickets[0]) == 200
@@ -110,12 +110,12 @@ async def test_no_ticket_is_lost_when_the_leader_is_killed(cluster: FrontCluster
 
         lost = asyncio.create_task(fifo.wait(leader, tickets[1]))
         others = [
-            asyncio.create_task(client(ticket, living[place % 2]))
+            asyncio.create_task(client(ticket, survivors[place % 2]))
             for place, ticket in enumerate(tickets[2:])
         ]
 
         async def all_wait() -> bool:
-            reply = await cluster.get(living[0], f"/v1/fifos/{fifo.uuid}")
+            reply = await cluster.get(survivors[0], f"/v1/fifos/{fifo.uuid}")
             return sum(ticket["waiters"] for ticket in reply.body["tickets"]) == 11
 
         await until(all_wait, "eleven clients wait")
@@ -123,15 +123,15 @@ async def test_no_ticket_is_lost_when_the_leader_is_killed(cluster: FrontCluster
         with pytest.raises(aiohttp.ClientError):
             await lost
         inside.remove(tickets[0])
-        assert await fifo.done(living[0], tickets[0]) == 200
-        await client(tickets[1], living[1])
+        assert await fifo.done(survivors[0], tickets[0]) == 200
+        await client(tickets[1], survivors[1])
         await asyncio.gather(*others)
         assert turns == tickets[1:]
-        assert await fifo.states(living[0]) == []
+        assert await fifo.states(survivors[0]) == []
 
 
 async def test_the_turn_of_a_killed_client_times_out(cluster: FrontCluster) -> None:
-    async with talking() as session:
+    async with http_session() as session:
         fifo = Fifo(cluster, session)
         await fifo.create("n1", "?accept_timeout=2s&done_timeout=0")
         tickets = [await fifo.take("n2") for _ in range(3)]

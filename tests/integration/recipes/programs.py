@@ -42,7 +42,7 @@ class Program:
         self._log = log
 
     @property
-    def said(self) -> str:
+    def output(self) -> str:
         """Return its whole output."""
         return self._log.read_text(encoding="utf-8", errors="replace")
 
@@ -65,11 +65,11 @@ class Program:
         progress.mark()
         return code
 
-    async def until_said(self, pattern: str) -> re.Match[str]:
+    async def until_printed(self, pattern: str) -> re.Match[str]:
         """Wait until the output matches."""
 
         async def found() -> re.Match[str] | None:
-            match = re.search(pattern, self.said)
+            match = re.search(pattern, self.output)
             if match is None and not self.is_running:
                 raise AssertionError(f"{self.name} ended before it said {pattern!r}")
             return match
@@ -121,7 +121,7 @@ class Programs:
     async def __aexit__(self, *_: object) -> None:
         for program in reversed(self._running):
             await program.end()
-            print(f"--- {program.name} said:\n{program.said[-TAIL:]}")
+            print(f"--- {program.name} said:\n{program.output[-TAIL:]}")
 
     def install(self, name: str, script: str) -> None:
         """Add a command to the PATH of the programs."""
@@ -146,16 +146,16 @@ class Programs:
             **more,
         }
 
-    async def start(self, name: str, *words: str | Path, **environ: str) -> Program:
+    async def start(self, name: str, *arguments: str | Path, **environ: str) -> Program:
         """Start a program, and end it after the block.
 
         Args:
-            words: the command. `python` is the interpreter of the tests.
+            arguments: the command. `python` is the interpreter of the tests.
         """
         log = self.folder / f"{name}.log"
         with log.open("wb") as file:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable if word == "python" else str(word) for word in words),
+                *(sys.executable if word == "python" else str(word) for word in arguments),
                 cwd=self._home,
                 env=self.environ(environ),
                 stdin=asyncio.subprocess.DEVNULL,
@@ -167,10 +167,10 @@ class Programs:
         self._running.append(program)
         return program
 
-    async def finish(self, name: str, *words: str | Path, **environ: str) -> tuple[int, str]:
+    async def finish(self, name: str, *arguments: str | Path, **environ: str) -> tuple[int, str]:
         """Run a program, and return its exit code and output."""
-        program = await self.start(name, *words, **environ)
-        return await program.ended(), program.said
+        program = await self.start(name, *arguments, **environ)
+        return await program.ended(), program.output
 
 
 async def asked(
@@ -185,9 +185,9 @@ async def asked(
             assert response.headers["Retry-After"] == "1"
 
 
-def module(name: str, *words: str) -> Sequence[str]:
+def module(name: str, *arguments: str) -> Sequence[str]:
     """Return the command that runs a Python module."""
-    return ("python", "-m", name, *words)
+    return ("python", "-m", name, *arguments)
 
 
 @contextlib.asynccontextmanager

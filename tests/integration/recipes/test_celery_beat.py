@@ -71,14 +71,14 @@ class Broker:
         async def are_there() -> Message | None:
             messages = self.messages()
             # Check this each time: if both send, the expected messages may never come.
-            judge(messages)
+            check_history(messages)
             newer = [message for message in messages if message.token > after]
             return newer[-1] if len(newer) >= count else None
 
         return (await until(are_there, f"{count} messages after token {after}")).token
 
 
-def judge(messages: list[Message]) -> None:
+def check_history(messages: list[Message]) -> None:
     """Check that one beat sent at a time, at most once per second."""
     tokens = [message.token for message in messages]
     assert tokens == sorted(tokens), messages
@@ -88,24 +88,24 @@ def judge(messages: list[Message]) -> None:
         assert len(times_ms) <= (times_ms[-1] - times_ms[0]) // EVERY_MS + 2, messages
 
 
-async def fail_over(programs: Programs, broker: Broker, *words: str) -> Program:
+async def fail_over(programs: Programs, broker: Broker, *arguments: str) -> Program:
     """Run two beats, kill the active one with its group, and return the other one when it sends.
 
     Args:
-        words: the command of a beat.
+        arguments: the command of a beat.
     """
     environ = {
         "QUEUE_FOLDER": str(broker.folder),
         "REFRESH_S": f"{EVERY_MS / 1_000}",
         "BEAT_TTL": "2s",
     }
-    beats = [await programs.start(f"beat-{each}", *words, **environ) for each in (1, 2)]
+    beats = [await programs.start(f"beat-{each}", *arguments, **environ) for each in (1, 2)]
     await broker.until_sent(2)
     active = await until(_active(beats, broker), "the beat that sent last")
     await active.end()
     token = broker.messages()[-1].token
     await broker.until_sent(2, after=token)
-    judge(broker.messages())
+    check_history(broker.messages())
     return next(beat for beat in beats if beat is not active)
 
 
@@ -133,8 +133,8 @@ async def test_beat_with_the_scheduler_class(cluster: Cluster, tmp_path: Path) -
     """Both run, and one sends. After it was killed, the other one sends. A worker runs each task once."""
     async with running(cluster, "celery_beat", tmp_path) as programs:
         broker = Broker(tmp_path / "queue")
-        words = (*BEAT, "--scheduler", "leading:LeadingScheduler")
-        survivor = await fail_over(programs, broker, *words)
+        arguments = (*BEAT, "--scheduler", "leading:LeadingScheduler")
+        survivor = await fail_over(programs, broker, *arguments)
         survivor.signal(signal.SIGTERM)
         await survivor.ended()
         sent = broker.messages()
@@ -157,9 +157,9 @@ async def test_a_revoked_scheduler_releases_its_leadership(
     """It is elected again. Its session would not expire during the test."""
     async with running(cluster, "celery_beat", tmp_path) as programs:
         broker = Broker(tmp_path / "queue")
-        words = (*BEAT, "--scheduler", "leading:LeadingScheduler")
+        arguments = (*BEAT, "--scheduler", "leading:LeadingScheduler")
         await programs.start(
-            "beat", *words, QUEUE_FOLDER=str(broker.folder), REFRESH_S="1", BEAT_TTL="1h"
+            "beat", *arguments, QUEUE_FOLDER=str(broker.folder), REFRESH_S="1", BEAT_TTL="1h"
         )
         token = await broker.until_sent(1)
         async with Client(cluster.members["n1"].url) as client:
@@ -169,4 +169,4 @@ async def test_a_revoked_scheduler_releases_its_leadership(
 
 def _done(worker: Program) -> list[int]:
     """Return the tokens of all messages that the worker has processed."""
-    return [int(token) for token in re.findall(r"sent under token (\d+)", worker.said)]
+    return [int(token) for token in re.findall(r"sent under token (\d+)", worker.output)]

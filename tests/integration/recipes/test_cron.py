@@ -59,8 +59,8 @@ async def test_a_line_runs_on_one_server(cluster: Cluster, tmp_path: Path) -> No
         (active,) = (server for server in servers if server.is_running)
         for server in servers:
             if server is not active:
-                assert (await server.ended(), server.said) == (75, "")
-        await active.until_said("failed")
+                assert (await server.ended(), server.output) == (75, "")
+        await active.until_printed("failed")
         assert ledger.read_text() == "run\n"
         active.signal_group(signal.SIGTERM)
         await active.ended()
@@ -92,9 +92,9 @@ async def test_schedules_of_the_cluster(cluster: Cluster, tmp_path: Path) -> Non
     async with running(cluster, "cron", tmp_path) as programs:
         ledger = tmp_path / "ledger"
         programs.install("tick", f'echo "$COTERIE_SLOT_MS $COTERIE_TOKEN $SERVER" >> {ledger}')
-        words = ("coterie", "tasks", "schedule", "fleet-cron", "tick", "--data", "tick")
-        code, said = await programs.finish("schedule", *words, "--cron", "* * * * * *")
-        assert code == 0, said
+        arguments = ("coterie", "tasks", "schedule", "fleet-cron", "tick", "--data", "tick")
+        code, output = await programs.finish("schedule", *arguments, "--cron", "* * * * * *")
+        assert code == 0, output
         servers = [await _serve(programs, name) for name in ("one", "two")]
         *_, last = await until(_runs_by(ledger), "two runs")
         killed = next(server for server in servers if server.name == last.server)
@@ -117,8 +117,8 @@ async def test_the_commands_of_the_page(cluster: Cluster, tmp_path: Path) -> Non
     assert len(lines) == 5
     async with running(cluster, "cron", tmp_path) as programs:
         for number, line in enumerate(lines):
-            code, said = await programs.finish(f"line-{number}", "sh", "-c", line)
-            assert code == 0, (line, said)
+            code, output = await programs.finish(f"line-{number}", "sh", "-c", line)
+            assert code == 0, (line, output)
 
 
 async def _serve(programs: Programs, name: str) -> Program:

@@ -34,7 +34,7 @@ async def test_deployments_take_turns(cluster: Cluster, tmp_path: Path) -> None:
         first = await programs.start(
             "first", *deploy, "sh", "-c", "echo token $COTERIE_TOKEN; exec sleep 1h", USER="ann"
         )
-        token = int((await first.until_said(r"token (\d+)\n"))[1])
+        token = int((await first.until_printed(r"token (\d+)\n"))[1])
         code, output = await programs.finish("impatient", *deploy, *PLAYBOOK, WAIT="0")
         assert code == 75 and "sh by ann" in output
         second = await programs.start("second", *deploy, *PLAYBOOK, **ANSIBLE)

@@ -20,9 +20,9 @@ ORDERS = (1, 2, 3)
 REQUESTS = 6
 
 
-async def manage(programs: Programs, name: str, *words: str) -> tuple[int, str]:
+async def manage(programs: Programs, name: str, *arguments: str) -> tuple[int, str]:
     """Run a command of `manage.py`, and return its exit code and output."""
-    return await programs.finish(name, "python", "manage.py", *words, **environ(programs))
+    return await programs.finish(name, "python", "manage.py", *arguments, **environ(programs))
 
 
 def environ(programs: Programs) -> dict[str, str]:
@@ -38,9 +38,9 @@ def database(programs: Programs) -> contextlib.closing[sqlite3.Connection]:
 async def test_the_tests_of_the_recipe(cluster: Cluster, tmp_path: Path) -> None:
     """Run `manage.py test`."""
     async with running(cluster, "django", tmp_path) as programs:
-        code, said = await manage(programs, "tests", "test", "--verbosity", "2")
-        assert code == 0, said
-        assert "Ran 3 tests" in said
+        code, output = await manage(programs, "tests", "test", "--verbosity", "2")
+        assert code == 0, output
+        assert "Ran 3 tests" in output
 
 
 async def test_an_order_is_charged_once(cluster: Cluster, tmp_path: Path) -> None:
@@ -49,8 +49,8 @@ async def test_an_order_is_charged_once(cluster: Cluster, tmp_path: Path) -> Non
     All requests get the same receipt. Then all servers close the day.
     """
     async with running(cluster, "django", tmp_path) as programs:
-        code, said = await manage(programs, "migrate", "migrate")
-        assert code == 0, said
+        code, output = await manage(programs, "migrate", "migrate")
+        assert code == 0, output
         with database(programs) as db, db:
             db.executemany(
                 "INSERT INTO shop_order (id, cents, receipt, fence) VALUES (?, 500, '', 0)",
@@ -62,7 +62,7 @@ async def test_an_order_is_charged_once(cluster: Cluster, tmp_path: Path) -> Non
             *("--workers", "2", "--threads", "4", "shop.wsgi"),
             **environ(programs),
         )
-        port = (await gunicorn.until_said(r"Listening at: http://127\.0\.0\.1:(\d+)")).group(1)
+        port = (await gunicorn.until_printed(r"Listening at: http://127\.0\.0\.1:(\d+)")).group(1)
         async with aiohttp.ClientSession() as http:
 
             async def pay(order: int) -> tuple[int, int, str]:
@@ -82,7 +82,7 @@ async def test_an_order_is_charged_once(cluster: Cluster, tmp_path: Path) -> Non
             assert db.execute("SELECT asked FROM shop_charge").fetchall() == [(1,)] * len(ORDERS)
         closing = [manage(programs, f"server-{each}", "close_day") for each in (1, 2, 3)]
         ends = await asyncio.gather(*closing)
-        assert sum("closed: 1500 cents" in said for _, said in ends) == 1, ends
-        for code, said in ends:
-            is_elsewhere = code == 75 and "another server is at it" in said
-            assert is_elsewhere or (code == 0 and "closed" in said), ends
+        assert sum("closed: 1500 cents" in output for _, output in ends) == 1, ends
+        for code, output in ends:
+            is_elsewhere = code == 75 and "another server is at it" in output
+            assert is_elsewhere or (code == 0 and "closed" in output), ends

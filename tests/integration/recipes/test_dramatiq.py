@@ -31,7 +31,7 @@ async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
             broker = await programs.start(
                 "redis", redis, "--port", "0", "--unixsocket", socket, "--dir", tmp_path
             )
-            await broker.until_said("(?i)ready to accept")
+            await broker.until_printed("(?i)ready to accept")
             await client.semaphore("warehouse").set_limit(1)
             programs.install("export-table", 'echo "exporting $1"; exec sleep 1h')
             # Separate databases determine which worker gets a message.
@@ -43,13 +43,13 @@ async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
 
             first = await programs.start("first", *WORKER, REDIS_URL=one)
             await send("orders", one)
-            await first.until_said("exporting orders")
+            await first.until_printed("exporting orders")
             second = await programs.start("second", *WORKER, REDIS_URL=two)
             await send("stock", two)
-            await second.until_said("Retrying message")
-            assert "exporting" not in second.said
+            await second.until_printed("Retrying message")
+            assert "exporting" not in second.output
             await first.end()
             # Instead of waiting for its TTL.
             [holder] = (await client.semaphore("warehouse").show())["holders"]
             await client.close_session(holder["session"])
-            await second.until_said("exporting stock")
+            await second.until_printed("exporting stock")

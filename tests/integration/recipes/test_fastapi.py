@@ -33,7 +33,7 @@ async def start(programs: Programs, name: str) -> tuple[Program, str]:
         *module("uvicorn", "shop:app", "--port", "0"),
         SHOP_DATABASE=str(programs.folder / "shop.db"),
     )
-    return server, (await server.until_said(r"running on (http://127\.0\.0\.1:\d+)")).group(1)
+    return server, (await server.until_printed(r"running on (http://127\.0\.0\.1:\d+)")).group(1)
 
 
 async def test_two_servers_are_one_shop(cluster: Cluster, tmp_path: Path) -> None:
@@ -58,7 +58,7 @@ async def test_two_servers_are_one_shop(cluster: Cluster, tmp_path: Path) -> Non
         await until(_are_sent(tmp_path / "shop.db"), "all mails")
         two[0].signal(signal.SIGTERM)
         await two[0].ended()
-        assert "Application shutdown complete" in two[0].said
+        assert "Application shutdown complete" in two[0].output
 
 
 async def _sell_out(http: aiohttp.ClientSession, urls: list[str]) -> None:

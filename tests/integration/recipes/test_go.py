@@ -23,8 +23,8 @@ def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path
     # An older Go downloads the version that the generator needs.
     environment["GOTOOLCHAIN"] = "auto"
 
-    def run(*words: str) -> str:
-        return subprocess.check_output(words, cwd=folder, env=environment, text=True)
+    def run(*arguments: str) -> str:
+        return subprocess.check_output(arguments, cwd=folder, env=environment, text=True)
 
     urllib.request.urlretrieve(f"{coterie.url}/openapi.json", folder / "openapi.json")
     # With -trimpath, as for the other Go programs, the standard library is compiled only once.

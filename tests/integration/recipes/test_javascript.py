@@ -297,14 +297,14 @@ async def test_the_worker_of_the_page(cluster: Cluster, tmp_path: Path) -> None:
     async with running(cluster, "javascript", tmp_path) as programs:
         environ = {"COTERIE_ACCESS_TOKEN": ROOT_TOKEN, "TTL": "2h"}
         first = await programs.start("first", NODE, "worker.mjs", **environ)
-        before = await first.until_said(r"token (\d+)\n")
+        before = await first.until_printed(r"token (\d+)\n")
         second = await programs.start("second", NODE, "worker.mjs", **environ)
         first.signal(signal.SIGINT)
         assert await first.ended() == 0
-        assert "stopped: session closed" in first.said
-        after = await second.until_said(r"token (\d+)\n")
+        assert "stopped: session closed" in first.output
+        after = await second.until_printed(r"token (\d+)\n")
         assert int(after[1]) > int(before[1])
         async with Client(cluster.members["n1"].url, token=ROOT_TOKEN) as client:
             assert (await client.revoke("reports/daily", reason="deploy", wait_ms=30_000)).ended
         assert await second.ended() == 0
-        assert "was revoked (deploy)" in second.said
+        assert "was revoked (deploy)" in second.output

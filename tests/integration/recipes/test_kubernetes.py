@@ -40,7 +40,7 @@ async def test_another_pod_takes_over(cluster: Cluster, tmp_path: Path) -> None:
         pods: dict[Program, str] = {}
         for name in ("a", "b", "c"):
             pod = await programs.start(name, *SIDECAR["command"], **environ)
-            pods[pod] = (await pod.until_said(r"listening on port (\d+)\n"))[1]
+            pods[pod] = (await pod.until_printed(r"listening on port (\d+)\n"))[1]
 
         async def leaders() -> list[tuple[Program, int]]:
             found = []

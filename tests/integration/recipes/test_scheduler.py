@@ -47,7 +47,7 @@ class Fleet:
 
         async def are_there() -> Run | None:
             runs = self.runs()
-            judge(runs)
+            check_history(runs)
             newer = [run for run in runs if run[1] > after]
             return newer[-1] if len(newer) >= count else None
 
@@ -90,7 +90,7 @@ async def pause(pid: int, ledger: Path) -> None:
     await until(stands_still, f"process {pid} paused beside its work")
 
 
-def judge(runs: list[Run]) -> None:
+def check_history(runs: list[Run]) -> None:
     """Check that there was one leader at a time."""
     tokens = [token for _, token, _ in runs]
     assert tokens == sorted(tokens), runs
@@ -109,9 +109,9 @@ async def test_a_killed_leader_is_replaced(cluster: Cluster, tmp_path: Path) -> 
         _, token, pid = await fleet.until_runs(2)
         os.kill(pid, signal.SIGKILL)
         await fleet.until_runs(2, after=token)
-        port = (await gunicorn.until_said(r"Listening at: http://127\.0\.0\.1:(\d+)")).group(1)
+        port = (await gunicorn.until_printed(r"Listening at: http://127\.0\.0\.1:(\d+)")).group(1)
 
-        async def is_told() -> bool:
+        async def is_received() -> bool:
             async with (
                 aiohttp.ClientSession() as http,
                 http.get(f"http://127.0.0.1:{port}/") as response,
@@ -125,8 +125,8 @@ async def test_a_killed_leader_is_replaced(cluster: Cluster, tmp_path: Path) -> 
                 and leader["name"].endswith(f" {worker}")
             )
 
-        await until(is_told, "the workers tell who leads")
-        judge(fleet.runs())
+        await until(is_received, "the workers tell who leads")
+        check_history(fleet.runs())
 
 
 async def test_a_paused_leader_is_replaced(cluster: Cluster, tmp_path: Path) -> None:
@@ -140,9 +140,9 @@ async def test_a_paused_leader_is_replaced(cluster: Cluster, tmp_path: Path) -> 
         await pause(pid, programs.folder / "ledger.db")
         _, newer, _ = await fleet.until_runs(1, after=token)
         os.kill(pid, signal.SIGCONT)
-        await gunicorn.until_said(f"worker {pid} stopped running jobs")
+        await gunicorn.until_printed(f"worker {pid} stopped running jobs")
         await fleet.until_runs(2, after=newer - 1)
-        judge(fleet.runs())
+        check_history(fleet.runs())
 
 
 async def test_a_stopped_server_releases_the_leadership(cluster: Cluster, tmp_path: Path) -> None:
@@ -158,4 +158,4 @@ async def test_a_stopped_server_releases_the_leadership(cluster: Cluster, tmp_pa
             return await cluster.holders(leader, "election/report scheduler") == []
 
         await until(is_free, "the leadership given back")
-        judge(fleet.runs())
+        check_history(fleet.runs())

@@ -161,9 +161,9 @@ def nodes_below(folder: Path) -> list[int]:
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            words = (process / "cmdline").read_bytes().decode().split("\0")
+            arguments = (process / "cmdline").read_bytes().decode().split("\0")
             is_alive = (process / "stat").read_text().rpartition(")")[2].split()[0] != "Z"
-            if is_alive and any(word.startswith(f"{folder}{os.sep}") for word in words):
+            if is_alive and any(word.startswith(f"{folder}{os.sep}") for word in arguments):
                 found.append(int(process.name))
     return [pid for pid in found if pid != os.getpid()]
 

@@ -92,7 +92,7 @@ def draw(seed: int, among: Sequence[str] | None = None) -> str:
     if among is None and random.Random(f"{seed}/handles?").random() < _HANDLES_SHARE:
         return HANDLES
     rng = random.Random(f"{seed}/workload")
-    lot = rng.random()
-    if not others or lot < _LOCKS_SHARE:
+    draw = rng.random()
+    if not others or draw < _LOCKS_SHARE:
         return DEFAULT
-    return MIXED if lot < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)
+    return MIXED if draw < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)

@@ -75,8 +75,8 @@ def turn(client: Client, session: Session) -> Part:
     rng = client.rng
     name, size = rng.choice(list(BARRIERS.items()))
     command = EnterBarrier(session.id, name, size, rng.choice((0, 300, 2_000, 5_000)))
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
-    outcome = yield from client.call(command, patience_us=patience_us)
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     session.note(outcome)
     if not isinstance(outcome, BarrierEntered):
         return

@@ -16,7 +16,7 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 
 if TYPE_CHECKING:
-    from jepsen.simulation.clients import Client, Part, Session, Story
+    from jepsen.simulation.clients import Client, Part, Script, Session
 
 Complain = Callable[[str, str], None]
 """Called with the name of a violated rule, and details."""
@@ -114,7 +114,7 @@ class Waiter:
     Attributes:
         names: of the objects that it waits for.
         variant: tells apart the entries of a session for the same objects.
-        is_vague: its order is unknown, because the session has repeated the request, or has come back.
+        is_indefinite: its order is unknown, because the session has repeated the request, or has come back.
     """
 
     session: str
@@ -123,11 +123,11 @@ class Waiter:
     variant: object = None
     order: int = 0
     requests: set[RequestId] = field(default_factory=set)
-    is_vague: bool = False
+    is_indefinite: bool = False
 
     def is_before(self, other: Waiter) -> bool:
         """Return whether it certainly has to be served before another one."""
-        is_sure = not self.is_vague and not other.is_vague
+        is_sure = not self.is_indefinite and not other.is_indefinite
         return is_sure and (self.priority, self.order) < (other.priority, other.order)
 
 
@@ -161,7 +161,7 @@ class Waiters:
                 self._checker.count("waited")
                 self._orders += 1
                 known = self._waiting.setdefault((new.session, new.names, new.variant), new)
-                known.is_vague |= known is not new
+                known.is_indefinite |= known is not new
                 known.requests.add(request)
         self._by_request = {one: w for w in self._waiting.values() for one in w.requests}
         for key, waiter in list(self._waiting.items()):
@@ -182,7 +182,9 @@ class Waiters:
         new = self._waiter_of(command)
         if new is not None:
             new.order = self._orders + 1
-            new.is_vague = self._returns_until_ms.get((new.session, new.names), 0) > entry.now_ms
+            new.is_indefinite = (
+                self._returns_until_ms.get((new.session, new.names), 0) > entry.now_ms
+            )
         return new
 
     def _left(self, waiter: Waiter, entry: Entry) -> None:
@@ -212,7 +214,7 @@ class Workload:
     name: str
     checker: Callable[[Complain], Checker]
     turn: Callable[[Client, Session], Part] | None = None
-    live: Callable[[Client], Story] | None = None
+    live: Callable[[Client], Script] | None = None
 
     def __post_init__(self) -> None:
         if self.turn is None and self.live is None:

@@ -26,7 +26,7 @@ from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Story, Task
+from jepsen.simulation.clients import Client, Part, Pause, Script, Task
 from jepsen.simulation.network import MS
 from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 from tests.machine.drive import listed
@@ -55,7 +55,7 @@ class FifoChecker(Checker):
         super().__init__(complain)
         self._lines: dict[str, list[Turn]] = {}
         self._turns: dict[int, tuple[str, str]] = {}  # all accepted turns, by token
-        self._told: set[int] = set()
+        self._reported: set[int] = set()
         self._taken_back: set[int] = set()
 
     def applied(self, entry: Entry) -> None:
@@ -77,12 +77,12 @@ class FifoChecker(Checker):
                     )
                 self.count("told")
         for name, line in self._lines.items():
-            self._judge(entry, name, line)
+            self._check(entry, name, line)
 
     def acknowledged(self, request: RequestId, outcome: Outcome) -> None:
         """Note that a live client has received a turn, which must not be returned any more."""
         if isinstance(outcome, TurnAccepted):
-            self._told.add(outcome.token)
+            self._reported.add(outcome.token)
             if outcome.token in self._taken_back:
                 self.complain("a received turn is kept", f"{outcome} was revoked")
 
@@ -127,7 +127,7 @@ class FifoChecker(Checker):
             self.complain("turns in order", f"{event} at {entry.index} before older tickets")
         if event.what == "unheard":
             self._taken_back.add(turn.token)
-            if turn.token in self._told:
+            if turn.token in self._reported:
                 self.complain("a received turn is kept", f"{event} at {entry.index}")
             return
         if event.what == "accepted":
@@ -139,16 +139,16 @@ class FifoChecker(Checker):
 
     def _end(self, entry: Entry, what: str, turn: Turn, *, is_asked: bool) -> None:
         lasted_ms = entry.now_ms - turn.since_ms
-        lawful = {
+        allowed = {
             "done": turn.state == "accepted" and is_asked,
             "left": True,
             "not_accepted": turn.state == "notified" and lasted_ms >= ACCEPT_MS,
             "not_done": turn.state == "accepted" and lasted_ms >= DONE_MS,
         }
-        if not lawful.get(what, False):
+        if not allowed.get(what, False):
             self.complain("no turn ends without a cause", f"{what} of {turn} at {entry.index}")
 
-    def _judge(self, entry: Entry, name: str, line: list[Turn]) -> None:
+    def _check(self, entry: Entry, name: str, line: list[Turn]) -> None:
         """Check that the first ticket has its turn, and that no turn exceeds its timeout."""
         if line:
             first = line[0]
@@ -164,7 +164,7 @@ class FifoChecker(Checker):
             )
 
 
-def live(client: Client) -> Story:
+def live(client: Client) -> Script:
     """Take a ticket, wait for its turn in one of several ways, use it, and end it."""
     rng = client.rng
     name = rng.choice(list(FIFOS))
@@ -185,11 +185,11 @@ def live(client: Client) -> Story:
             yield from client.call(DeleteFifo(name, force=rng.random() < 0.3))
         return
     yield Pause(1 + int(rng.expovariate(1 / (80 * MS))))
-    dice = rng.random()
-    if dice < 0.1:
+    draw = rng.random()
+    if draw < 0.1:
         return  # The client died, so the done timeout ends the turn.
-    token = turn.token if dice < 0.9 else turn.token - 1
-    yield from client.call(FinishTurn(name, ticket, token if dice < 0.8 else None))
+    token = turn.token if draw < 0.9 else turn.token - 1
+    yield from client.call(FinishTurn(name, ticket, token if draw < 0.8 else None))
 
 
 def _wait(client: Client, name: str, ticket: str) -> Part:
@@ -201,9 +201,9 @@ def _wait(client: Client, name: str, ticket: str) -> Part:
     rng = client.rng
     for _ in range(rng.randrange(3, 25)):
         wait_ms = rng.choice((0, 100, 500, 2_000))
-        patience_us = rng.randrange(1 * MS, 600 * MS) if rng.random() < 0.3 else None
+        timeout_us = rng.randrange(1 * MS, 600 * MS) if rng.random() < 0.3 else None
         command = AwaitTurn(name, ticket, wait_ms)
-        outcome = yield from client.call(command, patience_us=patience_us)
+        outcome = yield from client.call(command, timeout_us=timeout_us)
         if isinstance(outcome, TurnAccepted | TurnNotFound | TurnDropped | FifoNotFound):
             return outcome
         if client.is_stopped:

@@ -43,7 +43,7 @@ from coterie.api.jobs import (
 from coterie.api.limits import JOB_DATE_MARGIN_MS
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session, Story
+from jepsen.simulation.clients import Client, Part, Pause, Script, Session
 from jepsen.simulation.network import MS
 from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 from tests.machine.drive import listed
@@ -109,7 +109,7 @@ class JobChecker(Checker):
                 job.tube, job.key = event.name, None
                 self.count("dead-lettered")
         for _, command, outcome in entry.fresh:
-            self._look(entry, command, outcome)
+            self._inspect(entry, command, outcome)
         self._purged(entry)
         for job in self._live.values():
             if job.held is not None and job.held.session in entry.gone:
@@ -118,7 +118,7 @@ class JobChecker(Checker):
             self._kept.pop(session, None)
         self._compare(entry.index, entry.machine)
 
-    def _look(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:
+    def _inspect(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:
         if isinstance(outcome, JobPut) and isinstance(command, PutJob):
             self._put(entry, command, outcome)
         elif isinstance(outcome, Reserved) and isinstance(command, ReserveJobs):
@@ -320,7 +320,7 @@ def turn(client: Client, session: Session) -> Part:
     yield from _do(client, session, [])
 
 
-def live(client: Client) -> Story:
+def live(client: Client) -> Script:
     """Run several operations, with or without a session."""
     rng = client.rng
     session = None
@@ -338,22 +338,22 @@ def live(client: Client) -> Story:
 
 def _do(client: Client, session: Session | None, put: list[int]) -> Part:
     rng = client.rng
-    lot = rng.random()
-    if lot < 0.40:
+    draw = rng.random()
+    if draw < 0.40:
         yield from _put(client, put)
-    elif lot < 0.85:
+    elif draw < 0.85:
         yield from _work(client, session)
-    elif lot < 0.93 and put:
+    elif draw < 0.93 and put:
         job = rng.choice(put)
         yield from client.call(rng.choice((CancelJob, CancelJob, KickJob))(job))
-    elif lot < 0.96:
+    elif draw < 0.96:
         yield from client.call(CancelKey(rng.choice(TUBES), f"k{rng.randrange(4)}"))
-    elif lot < 0.975:
+    elif draw < 0.975:
         yield from client.call(KickTube(rng.choice(TUBES), rng.choice((1, 3, 100))))
-    elif lot < 0.98:
+    elif draw < 0.98:
         state = rng.choice((None, "ready", "reserved", "buried"))
         yield from client.call(PurgeTube(rng.choice((*TUBES, DEAD)), state))
-    elif lot < 0.99 or session is None:
+    elif draw < 0.99 or session is None:
         yield from client.call(PauseTube(rng.choice(TUBES), rng.choice((0, 100, 400))))
     else:
         tubes = (TUBES[:1], TUBES[1:], (DEAD, "empty"), ())
@@ -384,11 +384,11 @@ def _work(client: Client, session: Session | None) -> Part:
     rng = client.rng
     tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD)))
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_000)
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     session_id = None if session is None or rng.random() < 0.2 else session.id
     hold_ms = 300 if rng.random() < 0.1 else None
     command = ReserveJobs(tubes, session_id, rng.choice((1, 1, 1, 3)), wait_ms, hold_ms)
-    outcome = yield from client.call(command, patience_us=patience_us)
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     if session is not None:
         session.note(outcome)
     if not isinstance(outcome, Reserved):
@@ -402,23 +402,23 @@ def _work(client: Client, session: Session | None) -> Part:
 
 def _finish(client: Client, one: Reservation) -> Part:
     rng = client.rng
-    job, token, lot = one.job, one.token, rng.random()
+    job, token, draw = one.job, one.token, rng.random()
     if rng.random() < 0.05:
         # An operator cancels the job. Its worker does not know, and continues.
         yield from client.call(rng.choice((DeleteJob, ReleaseJob, BuryJob))(job, token))
-    if lot < 0.1:
+    if draw < 0.1:
         return  # Forget the job: its reservation expires.
-    if lot < 0.2:
+    if draw < 0.2:
         yield from client.call(TouchJob(job, token))
         yield Pause(rng.randrange(200 * MS))
-    if lot < 0.25:
+    if draw < 0.25:
         error = rng.choice(
             (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
         )
         yield from client.call(
             ReleaseJob(job, token, rng.choice((None, 4)), error=error, **_when(client))
         )
-    elif lot < 0.32:
+    elif draw < 0.32:
         yield from client.call(BuryJob(job, token))
         if rng.random() < 0.7:
             yield from client.call(rng.choice((KickJob, ReserveJob, CancelJob))(job))

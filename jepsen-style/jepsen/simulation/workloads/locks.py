@@ -106,7 +106,7 @@ def turn(client: Client, session: Session) -> Part:
     """Request a lock, perhaps wait, hold it for a while, and release or forget it."""
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_500)
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     command = AcquireLock(
         session.id,
         rng.choice(LOCKS),
@@ -116,7 +116,7 @@ def turn(client: Client, session: Session) -> Part:
         # Refused until an upgrade is finished.
         note=rng.choice((None, None, None, "deploy 812")),
     )
-    outcome = yield from client.call(command, patience_us=patience_us)
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     session.note(outcome)
     if not isinstance(outcome, LockGranted):
         return

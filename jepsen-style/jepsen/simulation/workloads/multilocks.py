@@ -35,10 +35,10 @@ class MultiLockChecker(Checker):
         self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
-        told: dict[tuple[str, int], str] = {}
+        reported: dict[tuple[str, int], str] = {}
         released: set[tuple[str, int]] = set()
         for f in entry.fresh:
-            told.update(_given(f.outcome))
+            reported.update(_given(f.outcome))
             if isinstance(f.outcome, LocksReleased) and isinstance(f.command, ReleaseLocks):
                 released.update(f.command.locks)
             elif isinstance(f.outcome, LockReleased) and isinstance(f.command, ReleaseLock):
@@ -46,7 +46,7 @@ class MultiLockChecker(Checker):
         granted = []
         for event in entry.events:
             if event.kind == "lock" and event.name in self._held:
-                self._hear(entry, event, told, released)
+                self._on_outcome(entry, event, reported, released)
                 if event.what == "granted":
                     granted.append(event)
         for f in entry.fresh:
@@ -61,11 +61,11 @@ class MultiLockChecker(Checker):
                     )
         self.check(entry.machine)
 
-    def _hear(
+    def _on_outcome(
         self,
         entry: Entry,
         event: Event,
-        told: dict[tuple[str, int], str],
+        reported: dict[tuple[str, int], str],
         released: set[tuple[str, int]],
     ) -> None:
         name, token, held = event.name, event.token, self._held[event.name]
@@ -77,7 +77,7 @@ class MultiLockChecker(Checker):
                 self.complain("mutual exclusion", f"{where} while {held} hold it")
             held.clear()  # a lock that its holder acquires again
             held[token] = event.session or ""
-            if told.get((name, token)) != event.session:
+            if reported.get((name, token)) != event.session:
                 self.complain("grants are told", where)
             return
         self.count(event.what)
@@ -161,7 +161,7 @@ def turn(client: Client, session: Session) -> Part:
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_500)
     priority = rng.choice((0, 0, 0, 5))
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     names = rng.sample(LOCKS, rng.choice((1, 2, 2, 3)))
     command: AcquireLock | AcquireLocks
     if rng.random() < 0.25:
@@ -170,7 +170,7 @@ def turn(client: Client, session: Session) -> Part:
         command = AcquireLocks(
             session.id, tuple((name, False) for name in names), priority, wait_ms
         )
-    outcome = yield from client.call(command, patience_us=patience_us)
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     session.note(outcome)
     given = _given(outcome)
     if not given:

@@ -12,7 +12,7 @@ from coterie.api.rooms import DeleteRoom, JoinRoom, RoomDeleted, RoomJoined, Roo
 from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Pause, Story
+from jepsen.simulation.clients import Client, Pause, Script
 from jepsen.simulation.network import MS
 from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 from tests.machine.drive import listed
@@ -180,7 +180,7 @@ class RoomChecker(Checker):
             )
 
 
-def live(client: Client) -> Story:
+def live(client: Client) -> Script:
     """Create a room, join it several times, and sometimes change or delete it."""
     rng = client.rng
     name = rng.choice(ROOMS)

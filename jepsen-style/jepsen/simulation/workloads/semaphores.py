@@ -53,7 +53,7 @@ class SemaphoreChecker(Checker):
             entry.gave(token, outcome)
         for event in entry.events:
             if event.kind == "semaphore":
-                self._hear(entry, event, granted, released)
+                self._on_outcome(entry, event, granted, released)
         self._queue(entry)
         for name, limit in limits.items():
             self.count("limits set")
@@ -70,7 +70,7 @@ class SemaphoreChecker(Checker):
                     )
         self.check(entry.machine)
 
-    def _hear(
+    def _on_outcome(
         self,
         entry: Entry,
         event: Event,
@@ -94,9 +94,9 @@ class SemaphoreChecker(Checker):
                 self.complain(
                     "capacity", f"{where}: {units} units exceed the limit {self._limits.get(name)}"
                 )
-            told = granted.get(token)
-            if told is None or (told.session, told.units) != held[token]:
-                self.complain("grants are told", f"{where}: {told}")
+            reported = granted.get(token)
+            if reported is None or (reported.session, reported.units) != held[token]:
+                self.complain("grants are told", f"{where}: {reported}")
         else:
             self.count(event.what)
             if held.pop(token, None) != (event.session, more["units"]):
@@ -141,11 +141,11 @@ def _waiter_of(command: Command | None) -> Waiter | None:
 def turn(client: Client, session: Session) -> Part:
     """Sometimes set a limit; otherwise acquire units, perhaps after a wait, and release them."""
     rng, name = client.rng, client.rng.choice(SEMAPHORES)
-    dice = rng.random()
-    if dice < 0.08:
+    draw = rng.random()
+    if draw < 0.08:
         yield from client.call(SetSemaphore(name, rng.choice((0, 1, 2, 3, 5))))
         return
-    if dice < 0.1:
+    if draw < 0.1:
         yield from client.call(DeleteSemaphore(name))
         return
     command = AcquireSemaphore(
@@ -155,8 +155,8 @@ def turn(client: Client, session: Session) -> Part:
         priority=rng.choice((0, 0, 0, 5)),
         wait_ms=0 if rng.random() < 0.3 else rng.randrange(50, 2_500),
     )
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
-    outcome = yield from client.call(command, patience_us=patience_us)
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     session.note(outcome)
     if isinstance(outcome, SemaphoreNotFound):
         yield from client.call(SetSemaphore(name, rng.choice((1, 3, 4))))

@@ -323,20 +323,20 @@ class TaskChecker(Checker):
     def _compare(self, index: int, machine: Machine) -> None:
         """Compare the state machine with the checker."""
         for name, page in self._pools.items():
-            pictures = list(machine.tasks.tasks_of(name, machine.now_ms))
-            ids = {task.id for task in pictures}
-            page.delayed = sum(run.state == "delayed" for task in pictures for run in task.runs)
+            views = list(machine.tasks.tasks_of(name, machine.now_ms))
+            ids = {task.id for task in views}
+            page.delayed = sum(run.state == "delayed" for task in views for run in task.runs)
             if ids != page.tasks.keys():
                 self.complain("tasks", f"{name} after {index}: found {ids}; expected {page.tasks}")
             held: dict[int, tuple[str, str]] = {
                 run.token: (run.holder, task.id)
-                for task in pictures
+                for task in views
                 for run in task.runs
                 if run.token is not None and run.holder is not None
             }
             if held != page.held:
                 self.complain("tasks", f"{name} after {index}: found {held}; expected {page.held}")
-            for task in pictures:
+            for task in views:
                 if task.next_slot_ms is not None and task.schedule is not None:
                     every_ms = task.schedule.every_ms or 0
                     latest_ms = machine.core.wall_ms + 2 * CLOCK_STEP_MS + every_ms
@@ -422,17 +422,17 @@ class TaskChecker(Checker):
 def turn(client: Client, session: Session) -> Part:
     """Put tasks, or work in a pool for a while."""
     rng = client.rng
-    dice = rng.random()
-    if dice < 0.25:
+    draw = rng.random()
+    if draw < 0.25:
         yield from _put(client)
-    elif dice < 0.28:
+    elif draw < 0.28:
         yield from client.call(RemoveTask(MAIL, rng.choice(IDS)))
-    elif dice < 0.29:
+    elif draw < 0.29:
         yield from client.call(RemovePool(rng.choice((MAIL, CRON))))
-    elif dice < 0.31:
+    elif draw < 0.31:
         id = rng.choice([*SCHEDULES, *IDS])
         yield from client.call(RunTask(CRON if id in SCHEDULES else MAIL, id))
-    elif dice < 0.35:
+    elif draw < 0.35:
         id = rng.choice(list(SCHEDULES))
         yield from client.call(PauseTask(CRON, id, rng.random() < 0.4))
     else:
@@ -459,11 +459,11 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     """Request tasks, take some time, and finish, release or forget them."""
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.4 else rng.randrange(50, 2_500)
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
     limit = rng.choice((None, None, 1, 3))
     only = rng.choice((None, None, ("tick",), ("tock", "tack"))) if pool == CRON else None
     command = Work(session.id, pool, limit, wait_ms, only, rng.random() < 0.5)
-    worked = yield from client.call(command, patience_us=patience_us)
+    worked = yield from client.call(command, timeout_us=timeout_us)
     session.note(worked)
     if isinstance(worked, Worked) and worked.given_back and command.confirm:
         # The worker stops, and reports it.

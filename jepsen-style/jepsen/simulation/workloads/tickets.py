@@ -41,7 +41,7 @@ class TicketChecker(Checker):
         self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
-        told = {
+        reported = {
             f.outcome.token: f.outcome
             for f in entry.fresh
             if isinstance(f.outcome, (TicketClaimed, TicketIssued))
@@ -61,7 +61,7 @@ class TicketChecker(Checker):
         }
         for event in entry.events:
             if event.kind == "ticket":
-                self._hear(entry, event, told, released)
+                self._on_outcome(entry, event, reported, released)
                 key = (event.name, dict(event.more)["ticket"])
                 if event.what == "issued" and event.token in issued:
                     # It may have been returned before, in the same entry.
@@ -84,11 +84,11 @@ class TicketChecker(Checker):
                 )
         self.check(entry.machine)
 
-    def _hear(
+    def _on_outcome(
         self,
         entry: Entry,
         event: Event,
-        told: dict[int, TicketClaimed | TicketIssued],
+        reported: dict[int, TicketClaimed | TicketIssued],
         released: set[tuple[str, str, int | None]],
     ) -> None:
         key: Key = (event.name, dict(event.more)["ticket"])
@@ -96,7 +96,7 @@ class TicketChecker(Checker):
         self.count(event.what)
         if event.what in {"issued", "granted"}:
             entry.gave(event.token, (event.what, key, event.session))
-            answer = told.get(event.token)
+            answer = reported.get(event.token)
             if answer is None or (answer.name, answer.ticket, answer.session) != (
                 *key,
                 event.session,
@@ -184,8 +184,8 @@ def turn(client: Client, session: Session) -> Part:
     """Issue a ticket for a while, or claim one, and release or forget it."""
     rng = client.rng
     name, ticket = rng.choice(RESOURCES), rng.choice(TICKETS)
-    dice = rng.random()
-    if dice < 0.35:
+    draw = rng.random()
+    if draw < 0.35:
         data = rng.choice((None, b"", str(rng.randrange(10**6)).encode()))
         outcome = yield from client.call(IssueTicket(session.id, name, ticket, data))
         session.note(outcome)
@@ -203,8 +203,8 @@ def turn(client: Client, session: Session) -> Part:
         ticket=ticket if rng.random() < 0.3 else None,
         another=rng.random() < 0.2,
     )
-    patience_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
-    outcome = yield from client.call(command, patience_us=patience_us)
+    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    outcome = yield from client.call(command, timeout_us=timeout_us)
     session.note(outcome)
     if not isinstance(outcome, TicketClaimed):
         return

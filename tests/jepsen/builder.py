@@ -19,7 +19,7 @@ class Asked:
         self.node = node
 
 
-class Story:
+class HistoryBuilder:
     """A history with its own clock.
 
     Attributes:
