@@ -30,4 +30,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - if: matrix.target == 'long'
+        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless nodejs npm jq procps
       - run: make ${{ matrix.target }} PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"

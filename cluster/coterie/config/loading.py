@@ -342,8 +342,8 @@ def _misspelt(environ: Mapping[str, str]) -> list[str]:
         key = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         if key == variable.lower() or key in DEFAULTS or key.upper() in OTHER_VARIABLES:
             continue
-        if cure := _did_you_mean(key, ENVIRONMENT_PREFIX):
-            found.append(f"{variable} is an unknown setting and was ignored{cure}")
+        if hint := _did_you_mean(key, ENVIRONMENT_PREFIX):
+            found.append(f"{variable} is an unknown setting and was ignored{hint}")
     return found
 
 

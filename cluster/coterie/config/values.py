@@ -68,20 +68,20 @@ def parse_name(raw: object) -> str:
 
 def parse_address(raw: object) -> Address:
     """Parse `host:port`, with brackets around an IPv6 host."""
-    cure = "use host:port, e.g. 127.0.0.1:7101 or [::1]:7101"
+    hint = "use host:port, e.g. 127.0.0.1:7101 or [::1]:7101"
     if not isinstance(raw, str):
-        raise ValueError(f"is not a valid address; {cure}")
+        raise ValueError(f"is not a valid address; {hint}")
     host, colon, port = raw.strip().rpartition(":")
     if not colon:
-        raise ValueError(f"has no port; {cure}")
+        raise ValueError(f"has no port; {hint}")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        raise ValueError(f"is an IPv6 address without brackets; {cure}")
+        raise ValueError(f"is an IPv6 address without brackets; {hint}")
     if not host or re.search(r"[\s/@\[\]]|^\.|\.\.|[^.]{64}", host):
-        raise ValueError(f"has no valid host; {cure}")
+        raise ValueError(f"has no valid host; {hint}")
     if not re.fullmatch(r"[0-9]{1,5}", port) or int(port) > 65_535:
-        raise ValueError(f"has no valid port (0 to 65535); {cure}")
+        raise ValueError(f"has no valid port (0 to 65535); {hint}")
     return Address(host, int(port))
 
 
@@ -95,7 +95,7 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
     raise ValueError("is not a list of host names; use e.g. coterie.example.com, without a port")
 
 
-def _pairs(raw: object, what: str, cure: str) -> list[tuple[str, object]]:
+def _pairs(raw: object, what: str, hint: str) -> list[tuple[str, object]]:
     """Parse `name=value,name=value`, a list of such items, or a TOML table."""
     pairs: list[tuple[str, object]] = []
     if isinstance(raw, Mapping):
@@ -104,25 +104,25 @@ def _pairs(raw: object, what: str, cure: str) -> list[tuple[str, object]]:
         texts = raw if isinstance(raw, (list, tuple)) else [raw]
         for text in texts:
             if not isinstance(text, str):
-                raise ValueError(f"is not a list of {what}; {cure}")
+                raise ValueError(f"is not a list of {what}; {hint}")
             for part in filter(None, (part.strip() for part in text.split(","))):
                 name, equals, value = part.partition("=")
                 if not equals:
-                    raise ValueError(f'has a part "{part}" without "="; {cure}')
+                    raise ValueError(f'has a part "{part}" without "="; {hint}')
                 pairs.append((name.strip(), value.strip()))
     return pairs
 
 
 def parse_issuers(raw: object) -> Mapping[str, str]:
     """Parse names and URLs of issuers of JWTs."""
-    cure = "use name=URL, separated by commas, with any short name"
+    hint = "use name=URL, separated by commas, with any short name"
     issuers: dict[str, str] = {}
-    for name, url in _pairs(raw, "issuers", cure):
+    for name, url in _pairs(raw, "issuers", hint):
         try:
             if parse_name(name) in issuers or url in issuers.values():
                 raise ValueError("is named twice; name each issuer once")
             if not url or not isinstance(url, str):
-                raise ValueError(f"has no URL; {cure}")
+                raise ValueError(f"has no URL; {hint}")
         except ValueError as error:
             raise ValueError(f'has an issuer "{name}" that {error}') from None
         issuers[name] = url
@@ -175,10 +175,10 @@ def parse_duration_ms(raw: object) -> int:
 
 def parse_bytes(raw: object) -> int:
     """Parse a size: an integer in bytes, or a number with `KiB`, `MiB`, `GiB`, `kB`, `MB` or `GB`."""
-    cure = 'use e.g. "64MiB" or an integer of bytes'
+    hint = 'use e.g. "64MiB" or an integer of bytes'
     if isinstance(raw, int) and not isinstance(raw, bool):
         if raw < 0:
-            raise ValueError(f"is negative; {cure}")
+            raise ValueError(f"is negative; {hint}")
         return raw
     units = {"": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9}
     units |= {"kib": 2**10, "mib": 2**20, "gib": 2**30}
@@ -186,7 +186,7 @@ def parse_bytes(raw: object) -> int:
         re.fullmatch(r"([0-9_]{1,18})\s*([A-Za-z]*)", raw.strip()) if isinstance(raw, str) else None
     )
     if found is None or found[2].lower() not in units or not found[1].strip("_"):
-        raise ValueError(f"is not a valid size; {cure}")
+        raise ValueError(f"is not a valid size; {hint}")
     return int(found[1].replace("_", "")) * units[found[2].lower()]
 
 
@@ -205,16 +205,16 @@ def parse_count(raw: object) -> int:
 
 def parse_columns(raw: object) -> str:
     """Parse columns as in `CREATE TYPE … AS (id bigint, data text)`; one of them must be `id`."""
-    cure = f'use e.g. "id bigint, data text"; types are {", ".join(COLUMN_TYPES)}'
+    hint = f'use e.g. "id bigint, data text"; types are {", ".join(COLUMN_TYPES)}'
     if not isinstance(raw, str):
-        raise ValueError(f"is not a list of columns; {cure}")
+        raise ValueError(f"is not a list of columns; {hint}")
     columns = [" ".join(part.lower().split()).partition(" ") for part in raw.split(",")]
     for name, _, kind in columns:
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", name) or kind not in COLUMN_TYPES:
-            raise ValueError(f'has an invalid column "{name} {kind}"; {cure}')
+            raise ValueError(f'has an invalid column "{name} {kind}"; {hint}')
     names = [name for name, _, _ in columns]
     if "id" not in names or len(set(names)) < len(names):
-        raise ValueError(f"must have a column id, and no name twice; {cure}")
+        raise ValueError(f"must have a column id, and no name twice; {hint}")
     return ", ".join(f"{name} {kind}" for name, _, kind in columns)
 
 
@@ -239,18 +239,18 @@ def parse_path(raw: object) -> Path:
 
 def parse_keys(raw: object) -> tuple[str, ...]:
     """Parse keys separated by commas, or a list of keys. The first key signs."""
-    cure = f"use texts of {SECRET_LENGTH_MIN} characters or more, from a random source"
+    hint = f"use texts of {SECRET_LENGTH_MIN} characters or more, from a random source"
     parts = raw.split(",") if isinstance(raw, str) else raw
     if not isinstance(parts, (list, tuple)) or not all(isinstance(part, str) for part in parts):
-        raise ValueError(f"is not a list of keys; {cure}")
+        raise ValueError(f"is not a list of keys; {hint}")
     keys = tuple(filter(None, (str(part).strip() for part in parts)))
     if not 0 < len(keys) <= ROOM_KEYS_MAX:
         raise ValueError(f"has {len(keys)} keys; use 1 to {ROOM_KEYS_MAX}")
     if len(set(keys)) < len(keys):
         raise ValueError("contains a key twice; remove one")
-    for place, key in enumerate(keys, 1):
+    for number, key in enumerate(keys, 1):
         if len(key) < SECRET_LENGTH_MIN:
-            raise ValueError(f"has a key (number {place}) of {len(key)} characters; {cure}")
+            raise ValueError(f"has a key (number {number}) of {len(key)} characters; {hint}")
     return keys
 
 
@@ -294,15 +294,15 @@ def parse_seconds_ms(raw: object) -> int:
 
 def parse_url(raw: object) -> str:
     """Parse a base URL; `host:port` means http."""
-    cure = "use e.g. http://node1.example:7101"
+    hint = "use e.g. http://node1.example:7101"
     if not isinstance(raw, str):
-        raise ValueError(f"is not a valid URL; {cure}")
+        raise ValueError(f"is not a valid URL; {hint}")
     text = raw.strip().rstrip("/")
     scheme, separator, rest = text.partition("://")
     if not separator:
         scheme, rest = "http", text
     if scheme not in ("http", "https") or not rest or re.search(r"[\s/?#]", rest):
-        raise ValueError(f"is not a URL of a host and port; {cure}")
+        raise ValueError(f"is not a URL of a host and port; {hint}")
     return f"{scheme}://{rest}"
 
 

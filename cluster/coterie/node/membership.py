@@ -146,8 +146,8 @@ def _left(members: Members, name: str) -> Members:
     member = members.nodes[name]
     if not member.identity:
         return members
-    place = FormerAddress(name, member.address, member.identity)
-    former = (*(other for other in members.former if other != place), place)
+    left = FormerAddress(name, member.address, member.identity)
+    former = (*(other for other in members.former if other != left), left)
     return msgspec.structs.replace(members, former=former[-FORMER_MAX:])
 
 

@@ -124,8 +124,8 @@ def jitter(wanted: SlotRequest, slot_ms: int) -> int:
     if most_ms == 0:
         return 0
     name = f"{len(wanted.pool)}/{wanted.pool}/{wanted.task}/{slot_ms}"
-    lot = hashlib.blake2b(name.encode(), digest_size=8).digest()
-    return int.from_bytes(lot, "big") % (most_ms + 1)
+    digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
+    return int.from_bytes(digest, "big") % (most_ms + 1)
 
 
 def _of_interval(schedule: Schedule, after_ms: int, oldest_ms: int) -> NextSlot:

@@ -144,7 +144,9 @@ class Admission:
         self._leads = False
         # By name, the identity of a member that came back with an empty folder or an old copy.
         self._lost: dict[str, str] = {}
-        self._acknowledged = {who: dict(known) for who, known in identity.acknowledged.items()}
+        self._acknowledged = {
+            folder: dict(known) for folder, known in identity.acknowledged.items()
+        }
 
     @property
     def node(self) -> str:
@@ -181,9 +183,9 @@ class Admission:
             revision=REVISION,
         )
 
-    def probe(self, place: FormerAddress) -> Probe:
+    def probe(self, former: FormerAddress) -> Probe:
         """Return a probe that stops an old copy at a former place."""
-        seen = {place.identity: self._seen_of(place.identity)}
+        seen = {former.identity: self._seen_of(former.identity)}
         return Probe(self.identity.cluster, self.node, self.secrets, seen)
 
     def meet(self, peer: PeerHello) -> None:
@@ -348,24 +350,24 @@ class Admission:
         is_leader = status.role == "leader" and status.term == position[0]
         if not (identity.knows_starts or is_leader):
             return
-        for who, start in {**status.starts, sender.identity: sender.start}.items():
-            if who != identity.unique and start > identity.latest_start(who):
-                identity.learn_start(who, start)
+        for folder, start in {**status.starts, sender.identity: sender.start}.items():
+            if folder != identity.unique and start > identity.latest_start(folder):
+                identity.learn_start(folder, start)
                 self.on_change()
-        for who, positions in status.acknowledged.items():
+        for folder, positions in status.acknowledged.items():
             for start, acknowledged in positions.items():
-                self.note(who, start, acknowledged)
+                self.note(folder, start, acknowledged)
 
     # ---- old copies
 
     def starts(self) -> dict[str, str]:
         """Return the latest known start of each member, by identity."""
-        known = {who: self.identity.latest_start(who) for who in self._identities()}
-        return {who: start for who, start in known.items() if start}
+        known = {folder: self.identity.latest_start(folder) for folder in self._identities()}
+        return {folder: start for folder, start in known.items() if start}
 
     def acknowledged(self) -> Acknowledged:
         """Return what the members have acknowledged, including this one and former ones."""
-        return {who: self._seen_of(who) for who in self._identities()}
+        return {folder: self._seen_of(folder) for folder in self._identities()}
 
     def store(self) -> None:
         """Make `acknowledged` durable."""
@@ -375,24 +377,24 @@ class Admission:
         if self.members is None:
             return []
         members = [member.identity for member in self.members.nodes.values() if member.identity]
-        return members + [place.identity for place in self.members.former]
+        return members + [former.identity for former in self.members.former]
 
-    def _seen_of(self, who: str) -> dict[str, Position]:
-        start = self.identity.latest_start(who)
+    def _seen_of(self, folder: str) -> dict[str, Position]:
+        start = self.identity.latest_start(folder)
         return copies.latest(
-            ({start: copies.NOTHING} if start else {}) | self._acknowledged.get(who, {})
+            ({start: copies.NOTHING} if start else {}) | self._acknowledged.get(folder, {})
         )
 
-    def note(self, who: str, start: str, position: Position) -> None:
+    def note(self, folder: str, start: str, position: Position) -> None:
         """Remember that a start of the data folder `who` has stored a position."""
-        known = self._acknowledged.get(who, {})
+        known = self._acknowledged.get(folder, {})
         if position <= known.get(start, copies.NOTHING) or not self.identity.knows_starts:
             return
         if start in known:
             known[start] = position
         else:
-            self._acknowledged[who] = copies.latest({**known, start: position})
-        if start != self.identity.latest_start(who) and who != self.identity.unique:
+            self._acknowledged[folder] = copies.latest({**known, start: position})
+        if start != self.identity.latest_start(folder) and folder != self.identity.unique:
             self.on_change()  # The start that is connected may have begun below it.
 
     def _check_own_folder(

@@ -34,14 +34,14 @@ def addresses_to_dial(
     return {name: addresses for name, addresses in found.items() if addresses}
 
 
-def places_to_probe(node: str, members: Members | None) -> list[FormerAddress]:
+def addresses_to_probe(node: str, members: Members | None) -> list[FormerAddress]:
     """Return the former places at which `node` looks for old copies.
 
     A copy from the time when its node was the only voter needs no peer to lead, and may dial none.
     """
     if members is None or node not in members.nodes:
         return []
-    return [place for place in members.former if place.address != members.nodes[node].address]
+    return [former for former in members.former if former.address != members.nodes[node].address]
 
 
 class Observer(Protocol):

@@ -6,14 +6,14 @@ CBOR is decoded, before the other side has proved that it knows the secret.
     dialler                                listener
       HELLO      version, nonce      ->
                                      <-    CHALLENGE  version, nonce
-      PROOF      who, whom, MAC      ->               (checks everything, remembers the identity)
-                                     <-    WELCOME    who, MAC
+      PROOF      hello, target, MAC  ->               (checks everything, remembers the identity)
+                                     <-    WELCOME    hello, MAC
       (checks everything)
 
 The dialler proves itself first, so an unknown client learns neither a name nor a MAC. Every MAC
 covers all previous bytes, so messages cannot be removed, reordered or replayed. The two roles use
 different labels, so messages cannot be reflected. Each side may send REFUSED with a reason at any
-point. After a valid PROOF, it also has who and a MAC: the dialler may have to learn that it was
+point. After a valid PROOF, it also has a hello and a MAC: the dialler may have to learn that it was
 removed, that its data folder is an old copy, or that a cluster exists.
 
 Each direction has its own key, derived from the secret, both nonces and the whole exchange. The
@@ -106,7 +106,7 @@ class _Side:
         self._nonce = nonce
         self._buffer = b""
         self._received = 0
-        self._said = b""
+        self._transcript = b""
         self._peer: str | None = None
         self._expected = 0
         self._prk = b""
@@ -222,8 +222,8 @@ class Dialler(_Side):
 
     def hello(self) -> bytes:
         """Return the first bytes to send on a new connection."""
-        self._said = _message(_HELLO, _VERSION_AND_NONCE.pack(VERSION, self._nonce))
-        return self._said
+        self._transcript = _message(_HELLO, _VERSION_AND_NONCE.pack(VERSION, self._nonce))
+        return self._transcript
 
     def _take(self, kind: int, body: bytes, whole: bytes) -> bytes:
         if kind == _CHALLENGE:
@@ -233,18 +233,18 @@ class Dialler(_Side):
 
     def _prove(self, body: bytes, whole: bytes) -> bytes:
         self._prk = _extract(self._nonce + self._unpack_nonce(body), self._admission.secrets[0])
-        self._said += whole
+        self._transcript += whole
         self._own = self._admission.hello(self._target)
         fields = msgspec.json.encode(_Proof(self._own, self._target))
-        mac = _mac(self._prk, b"coterie dialler", self._said + fields)
+        mac = _mac(self._prk, b"coterie dialler", self._transcript + fields)
         proof = _message(_PROOF, mac + fields)
-        self._said += proof
+        self._transcript += proof
         self._expected = _WELCOME
         return proof
 
     def _on_refused(self, reason: Reason, proof: bytes) -> None:
         mac, fields = proof[:_MAC_BYTES], proof[_MAC_BYTES:]
-        expected = _mac(self._prk, b"coterie refusal %d" % reason, self._said + fields)
+        expected = _mac(self._prk, b"coterie refusal %d" % reason, self._transcript + fields)
         is_proven = self._expected == _WELCOME and hmac.compare_digest(mac, expected)
         if is_proven:
             self._admission.meet(self._decode(fields, PeerHello))
@@ -253,7 +253,9 @@ class Dialler(_Side):
 
     def _enter(self, body: bytes, whole: bytes) -> None:
         mac, fields = body[:_MAC_BYTES], body[_MAC_BYTES:]
-        if not hmac.compare_digest(mac, _mac(self._prk, b"coterie listener", self._said + fields)):
+        if not hmac.compare_digest(
+            mac, _mac(self._prk, b"coterie listener", self._transcript + fields)
+        ):
             self._refuse(Reason.SECRET, _STRANGER)
         hello = self._decode(fields, PeerHello)
         self._peer = hello.node
@@ -262,7 +264,7 @@ class Dialler(_Side):
             self._refuse(Reason.WRONG_NODE, f"connected to {hello.node} instead of {self._target}")
         self._admit(hello, self._own)
         self._admission.refused_by.pop(self._target, None)
-        forth, back = _keys(self._prk, self._said + whole)
+        forth, back = _keys(self._prk, self._transcript + whole)
         self.session = PeerSession(hello, self._own, send_key=forth, receive_key=back)
 
 
@@ -291,21 +293,21 @@ class Listener(_Side):
 
     def _take(self, kind: int, body: bytes, whole: bytes) -> bytes:
         if kind == _HELLO:
-            self._said += whole
+            self._transcript += whole
             return self._challenge(body)
         return self._welcome(body, whole)
 
     def _challenge(self, body: bytes) -> bytes:
         self._nonces = self._unpack_nonce(body) + self._nonce
         challenge = _message(_CHALLENGE, _VERSION_AND_NONCE.pack(VERSION, self._nonce))
-        self._said += challenge
+        self._transcript += challenge
         self._expected = _PROOF
         return challenge
 
     def _welcome(self, body: bytes, whole: bytes) -> bytes:
         admission = self._admission
         self._prk = prk = self._check_proof(body)
-        self._said += whole
+        self._transcript += whole
         proof = self._decode(body[_MAC_BYTES:], _Proof)
         hello, target = proof.hello, proof.target
         self._peer, self.folder = hello.node, hello.identity
@@ -323,8 +325,10 @@ class Listener(_Side):
         self._admit(hello)
         own = admission.hello(hello.node)
         fields = msgspec.json.encode(own)
-        welcome = _message(_WELCOME, _mac(prk, b"coterie listener", self._said + fields) + fields)
-        forth, back = _keys(prk, self._said + welcome)
+        welcome = _message(
+            _WELCOME, _mac(prk, b"coterie listener", self._transcript + fields) + fields
+        )
+        forth, back = _keys(prk, self._transcript + welcome)
         self.session = PeerSession(hello, own, send_key=back, receive_key=forth)
         return welcome
 
@@ -332,14 +336,14 @@ class Listener(_Side):
         if self._peer is None:
             return b""
         fields = msgspec.json.encode(self._admission.hello(self._peer, self.folder or ""))
-        return _mac(self._prk, b"coterie refusal %d" % reason, self._said + fields) + fields
+        return _mac(self._prk, b"coterie refusal %d" % reason, self._transcript + fields) + fields
 
     def _check_proof(self, body: bytes) -> bytes:
         """Return the key of the secret that the dialler has used."""
-        mac, said = body[:_MAC_BYTES], self._said + body[_MAC_BYTES:]
+        mac, transcript = body[:_MAC_BYTES], self._transcript + body[_MAC_BYTES:]
         for secret in self._admission.secrets:
             prk = _extract(self._nonces, secret)
-            if hmac.compare_digest(mac, _mac(prk, b"coterie dialler", said)):
+            if hmac.compare_digest(mac, _mac(prk, b"coterie dialler", transcript)):
                 break
         else:
             self._refuse(Reason.SECRET, _STRANGER)
@@ -381,13 +385,13 @@ def _extract(nonces: bytes, secret: bytes) -> bytes:
     return hmac.digest(nonces, secret, "sha256")
 
 
-def _mac(prk: bytes, label: bytes, said: bytes) -> bytes:
-    return hmac.digest(prk, label + b"\0" + said, "sha256")
+def _mac(prk: bytes, label: bytes, transcript: bytes) -> bytes:
+    return hmac.digest(prk, label + b"\0" + transcript, "sha256")
 
 
-def _keys(prk: bytes, said: bytes) -> tuple[bytes, bytes]:
+def _keys(prk: bytes, transcript: bytes) -> tuple[bytes, bytes]:
     """Return the key from dialler to listener, and the key from listener to dialler."""
-    digest = hashlib.sha256(said).digest()
+    digest = hashlib.sha256(transcript).digest()
     forth = hmac.digest(prk, b"coterie frames forth\0" + digest, "sha256")
     back = hmac.digest(prk, b"coterie frames back\0" + digest, "sha256")
     return forth, back

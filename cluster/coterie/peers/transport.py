@@ -31,7 +31,7 @@ from hashlib import blake2b
 from typing import Protocol, cast
 
 from coterie.peers.admission import Admission, PeerHello
-from coterie.peers.dialling import Addresses, Observer, Senders, places_to_probe
+from coterie.peers.dialling import Addresses, Observer, Senders, addresses_to_probe
 from coterie.peers.handshake import (
     NONCE_BYTES,
     Dialler,
@@ -245,12 +245,12 @@ class Transport:
                 self._dialling[peer] = asyncio.create_task(self._keep_dialling(peer))
             elif peer in moved:
                 self._redial_now[peer].set()
-        places = places_to_probe(self._admission.node, self._admission.members)
-        for place in self._probing.keys() - places:
-            self._probing.pop(place).cancel()
-        for place in places:
-            if place not in self._probing:
-                self._probing[place] = asyncio.create_task(self._keep_probing(place))
+        wanted = addresses_to_probe(self._admission.node, self._admission.members)
+        for former in self._probing.keys() - wanted:
+            self._probing.pop(former).cancel()
+        for former in wanted:
+            if former not in self._probing:
+                self._probing[former] = asyncio.create_task(self._keep_probing(former))
 
     async def close(self) -> None:
         """Close all connections after a short time for sending buffered frames. May be called
@@ -499,13 +499,13 @@ class Transport:
             except TimeoutError:
                 pass
 
-    async def _keep_probing(self, place: FormerAddress) -> None:
+    async def _keep_probing(self, former: FormerAddress) -> None:
         """Look for an old copy as often as for a peer that is down. No outcome is an error."""
         while True:
             await asyncio.sleep(self._pace.redial_max_s * (1 + self._rng.random()) / 2)
-            if all(wire.address != place.address for wire in self._outbound.values()):
-                probe = self._admission.probe(place)
-                await self._connect(_Outbound(self, place.name, place.address, probe))
+            if all(wire.address != former.address for wire in self._outbound.values()):
+                probe = self._admission.probe(former)
+                await self._connect(_Outbound(self, former.name, former.address, probe))
 
     async def _dial(self, peer: str, address: str) -> _Outbound | None:
         """Try once to connect; return the established connection, or None after storing the reason."""
@@ -574,18 +574,18 @@ class Transport:
             if now - before > silence_s / 2:
                 # This process was suspended, so data from the peers may still be unread.
                 for wire in (*self._outbound.values(), *self._inbound.values()):
-                    wire.heard_s = now
+                    wire.received_s = now
             before = now
             for outbound in tuple(self._outbound.values()):
-                if now - outbound.heard_s > silence_s:
+                if now - outbound.received_s > silence_s:
                     outbound.fail(f"nothing received for {silence_s:g} s")
                 else:
                     outbound.ping()
             for inbound in tuple(self._inbound.values()):
-                if now - inbound.heard_s > 2 * silence_s:
+                if now - inbound.received_s > 2 * silence_s:
                     inbound.fail(f"nothing received for {2 * silence_s:g} s")
-                elif inbound.has_heard:
-                    inbound.has_heard = False
+                elif inbound.has_received:
+                    inbound.has_received = False
                     inbound.ping()
 
 
@@ -604,8 +604,8 @@ class _Wire(asyncio.Protocol):
         self.refused_peer: str | None = None
         """The authenticated name of a peer that was refused for another reason."""
         self.is_dead = False
-        self.heard_s = owner._clock()
-        self.has_heard = False
+        self.received_s = owner._clock()
+        self.has_received = False
         self.stats = PeerStats()
         self._owner = owner
         self._side = side
@@ -637,8 +637,8 @@ class _Wire(asyncio.Protocol):
             data = self._shake_hands(data)
             if not data or self.is_dead:
                 return
-        self.heard_s = self._owner._clock()
-        self.has_heard = True
+        self.received_s = self._owner._clock()
+        self.has_received = True
         buffer = self._buffer
         if buffer:
             buffer += data
@@ -763,7 +763,7 @@ class _Wire(asyncio.Protocol):
         self.session, self.hello = session, session.hello
         self._send_tag = blake2b(key=session.send_key, digest_size=_TAG_BYTES)
         self._receive_tag = blake2b(key=session.receive_key, digest_size=_TAG_BYTES)
-        self.heard_s = self._owner._clock()
+        self.received_s = self._owner._clock()
         self.stats = self._owner.stats[session.peer]
         self.on_session(session)
         self.ready.set()

@@ -113,8 +113,8 @@ class EngineBase(syncobj.SyncObj):
         self._is_synced = False
         self._prevote = PreVote(rng.getrandbits(48))
         self._reads = ReadIndex()
-        self._leader_heard_at = float("-inf")
-        self._heard_at: dict[str, float] = {}
+        self._leader_seen_at = float("-inf")
+        self._responded_at: dict[str, float] = {}
         self._answer_beat = 0
         # Before the base class, whose constructor reads all properties.
         self._fit_journal()
@@ -396,12 +396,12 @@ class EngineBase(syncobj.SyncObj):
             raise EngineFault(
                 f"{peer.id} is also leader in term {self.term}: there are two leaders; stop"
             )
-        self._leader_heard_at = self._now()
+        self._leader_seen_at = self._now()
         self._prevote.reset()
         return True
 
-    def _heard(self, peer: Peer, beat: int) -> None:
-        self._heard_at[peer.id] = self._now()
+    def _note_response(self, peer: Peer, beat: int) -> None:
+        self._responded_at[peer.id] = self._now()
         self._reads.echo(peer.id, beat)
 
     def _fail_waiting(self) -> None:

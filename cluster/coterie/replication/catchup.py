@@ -147,7 +147,7 @@ class CatchUp(EngineBase):
         # The answer shows that the follower is alive. Otherwise, the leader would step down during
         # a long transfer.
         self._SyncObj__lastResponseTime[peer] = self._now()
-        self._heard(peer, answer.beat)
+        self._note_response(peer, answer.beat)
         transfer = self._transfers.get(peer.id)
         if transfer is None:
             return

@@ -68,11 +68,11 @@ class Elections(CatchUp):
         fresh = now - 2 * self.settings.heartbeat
         lag_max = self.settings.transfer_lag_max
         candidates = [
-            (self._heard_at.get(name, 0.0), name)
+            (self._responded_at.get(name, 0.0), name)
             for name, peer in self._voters.items()
             if to in (None, name)
             and peer in self._SyncObj__connectedNodes
-            and self._heard_at.get(name, 0.0) >= fresh
+            and self._responded_at.get(name, 0.0) >= fresh
             and self.last_index - self._SyncObj__raftMatchIndex[peer] <= lag_max
         ]
         if not candidates:
@@ -131,7 +131,7 @@ class Elections(CatchUp):
         forced = self._forced_term
         self._forced_term = None
         self._campaign_is_handover = False
-        anybody = bool(self._SyncObj__connectedNodes) or not self._voters
+        has_peers = bool(self._SyncObj__connectedNodes) or not self._voters
         if forced is not None:
             is_due = forced == self.term and self._SyncObj__raftState == FOLLOWER
             if is_due and self._SyncObj__connectedNodes:
@@ -143,7 +143,7 @@ class Elections(CatchUp):
             # Also if no peer can be asked: a leader that is silent for so long has stepped down.
             self._SyncObj__raftLeader = None
             nonce = self._prevote.ask()
-            for name in self._voters if anybody else ():
+            for name in self._voters if has_peers else ():
                 self._post(
                     name,
                     PreVoteRequest(
@@ -180,7 +180,7 @@ class Elections(CatchUp):
     def _leader_is_alive(self) -> bool:
         if self.is_leader:
             return True
-        return self._now() - self._leader_heard_at < 0.9 * self.settings.election_min
+        return self._now() - self._leader_seen_at < 0.9 * self.settings.election_min
 
     def _log_is_current(self, last_term: int, last_index: int) -> bool:
         ours = max((self.journal[-1][2], self.last_index), self.committed)
@@ -257,7 +257,7 @@ class Elections(CatchUp):
             self._deposed_at = None
             self._reads.lead()
             self._forget_transfers()
-            self._heard_at.clear()
+            self._responded_at.clear()
 
     def _step_down(self) -> None:
         """Clear all state that only a leader may have (G8)."""

@@ -163,7 +163,7 @@ class Engine(Elections):
         sender, now = self._peer(peer), self._now()
         if self.is_leader:
             self._SyncObj__lastResponseTime[sender] = now
-        elif peer == self.leader and now - self._leader_heard_at >= self.settings.heartbeat:
+        elif peer == self.leader and now - self._leader_seen_at >= self.settings.heartbeat:
             # This message only restarts the election timeout, and its response confirms nothing.
             self._on_snapshot(sender, Snapshot(self.term, beat=0, head=None, offset=0, data=b""))
             return True
@@ -427,7 +427,7 @@ class Engine(Elections):
         elif pipeline.confirm(match):
             self._SyncObj__newAppendEntriesTime = 0
             self.tick_wanted = True
-        self._heard(peer, answer.beat)
+        self._note_response(peer, answer.beat)
         if (
             match > self._SyncObj__raftCommitIndex
             or self._reads.waiting
@@ -545,8 +545,8 @@ class Engine(Elections):
             if name not in self._voters and not self._has_log(name):
                 return "behind"
         fresh = self._now() - self.settings.check_quorum
-        heard = 1 + sum(self._heard_at.get(name, fresh) > fresh for name in others)
-        return None if heard > len(members.voters) / 2 else "no_majority"
+        responding = 1 + sum(self._responded_at.get(name, fresh) > fresh for name in others)
+        return None if responding > len(members.voters) / 2 else "no_majority"
 
     def _is_being_demoted(self, learner: str) -> bool:
         """Return whether a learner is a voter of the committed members, with the same data folder."""

@@ -77,10 +77,10 @@ def check_library() -> None:
     Raises:
         EngineFault: the version or a private name differs.
     """
-    cure = f"install exactly pysyncobj=={LIBRARY_VERSION} (pip install -r requirements.lock)"
+    hint = f"install exactly pysyncobj=={LIBRARY_VERSION} (pip install -r requirements.lock)"
     version = pysyncobj.version.VERSION
     if version != LIBRARY_VERSION:
-        raise EngineFault(f"pysyncobj has version {version} instead of {LIBRARY_VERSION}: {cure}")
+        raise EngineFault(f"pysyncobj has version {version} instead of {LIBRARY_VERSION}: {hint}")
     missing = [name for name in PRIVATE_METHODS if not hasattr(syncobj.SyncObj, name)]
     source = inspect.getsource(syncobj.SyncObj.__init__)
     for name in PRIVATE_ATTRIBUTES:
@@ -88,10 +88,10 @@ def check_library() -> None:
         if f"self.{plain}" not in source:
             missing.append(name)
     if missing:
-        raise EngineFault(f"pysyncobj lacks the private names {', '.join(missing)}: {cure}")
+        raise EngineFault(f"pysyncobj lacks the private names {', '.join(missing)}: {hint}")
     digest = hashlib.sha256(Path(inspect.getfile(syncobj)).read_bytes()).hexdigest()
     if digest != LIBRARY_SHA256:
-        raise EngineFault(f"pysyncobj's syncobj.py was modified (sha256 {digest}): {cure}")
+        raise EngineFault(f"pysyncobj's syncobj.py was modified (sha256 {digest}): {hint}")
 
 
 def use_clock(clock: Callable[[], float]) -> None:

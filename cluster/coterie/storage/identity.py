@@ -232,14 +232,14 @@ class Identity:
 
 
 def _parse(data: bytes) -> _Stored:
-    cure = "restore it from a backup, or replace this node"
+    hint = "restore it from a backup, or replace this node"
     checksum, _, body = data.rstrip(b"\n").partition(b" ")
     if checksum != b"%08x" % zlib.crc32(body):
-        raise IdentityMismatch(f"the identity file is damaged: {cure}")
+        raise IdentityMismatch(f"the identity file is damaged: {hint}")
     try:
         stored = msgspec.json.decode(body, type=_Stored)
     except msgspec.MsgspecError as error:
-        raise IdentityMismatch(f"the identity file cannot be read ({error}): {cure}") from None
+        raise IdentityMismatch(f"the identity file cannot be read ({error}): {hint}") from None
     if stored.format != _FORMAT:
         raise IdentityMismatch(
             f"the data folder has format {stored.format}, but this version reads format {_FORMAT}: "

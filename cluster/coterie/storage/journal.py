@@ -527,7 +527,7 @@ class Journal(list["Entry"]):
         body = data[_PREFIX.size : _PREFIX.size + length]
         if length and len(body) == length and crc32(body, number) == crc:
             return False
-        synced = _batch_behind(data, number, 0)
+        synced = _batch_after(data, number, 0)
         if synced is not None:
             raise JournalCorrupt(name, 0, f"no start record, but a synced write at byte {synced}")
         if len(numbers) == 1 and number != 1:
@@ -607,7 +607,7 @@ class _Replay:
         if not offset:
             raise JournalCorrupt(self._name, 0, broken or "no start record")
         if is_last:
-            synced = _batch_behind(data, number, offset)
+            synced = _batch_after(data, number, offset)
             if synced is not None:
                 reason = broken or "the records end"
                 raise JournalCorrupt(
@@ -660,8 +660,8 @@ class _Replay:
             # The checksum alone proves that the previous segment was read completely.
             if crc != previous_crc:
                 self._refuse("the previous segment does not end where it should")
-            said = (term, vote, first_kept, floor, end_index)
-            if said != (self.term, self.vote, self.first_kept, self.floor, self.end_index):
+            stored = (term, vote, first_kept, floor, end_index)
+            if stored != (self.term, self.vote, self.first_kept, self.floor, self.end_index):
                 self._refuse("the previous segments lead to a different state")
         else:
             self.term, self.vote = term, vote
@@ -737,7 +737,7 @@ def _segment_numbers(disk: Disk) -> list[int]:
     )
 
 
-def _batch_behind(data: bytes, number: int, offset: int) -> int | None:
+def _batch_after(data: bytes, number: int, offset: int) -> int | None:
     """Return the position of a batch record after `offset`, or None. This does not rely on the
     length of any record.
     """
@@ -745,8 +745,8 @@ def _batch_behind(data: bytes, number: int, offset: int) -> int | None:
     while at >= 0:
         start = at - _BATCH_MAGIC_AT
         own = _BATCH_OWN.pack(_BATCH_MAGIC, number, max(start, 0))
-        said = data[at : at + len(own) + 4]
-        if start > offset and said == own + crc32(own).to_bytes(4, "little"):
+        stored = data[at : at + len(own) + 4]
+        if start > offset and stored == own + crc32(own).to_bytes(4, "little"):
             return start
         at = data.find(_BATCH_MAGIC, at + 1)
     return None

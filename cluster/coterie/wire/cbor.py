@@ -116,7 +116,7 @@ def decode_plain(data: bytes | memoryview, *, max_bytes: int, max_depth: int = D
         WireError: as for `decode`, and for NaN, infinities, `undefined` and other simple values.
     """
     value = decode(data, max_bytes=max_bytes, max_depth=max_depth)
-    _refuse_odd(value)
+    _refuse_unsupported(value)
     return value
 
 
@@ -209,13 +209,13 @@ def _encode_struct(encoder: cbor2.CBOREncoder, value: object) -> None:
     encoder.encode(msgspec.to_builtins(value, builtin_types=(bytes,)))
 
 
-def _refuse_odd(value: object) -> None:
+def _refuse_unsupported(value: object) -> None:
     if isinstance(value, list):
         for item in value:
-            _refuse_odd(item)
+            _refuse_unsupported(item)
     elif isinstance(value, dict):
         for item in value.values():
-            _refuse_odd(item)
+            _refuse_unsupported(item)
     elif isinstance(value, float):
         if not math.isfinite(value):
             raise WireError("NaN and infinities are not allowed")

@@ -21,7 +21,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import EventLog
 from coterie.node.pending import RequestAnswered, RequestFailed
 from coterie.peers.admission import Admission, PeerHello
-from coterie.peers.dialling import Addresses, places_to_probe
+from coterie.peers.dialling import Addresses, addresses_to_probe
 from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
 from coterie.replication.base import MEMBERS
 from coterie.replication.engine import EngineSettings
@@ -357,7 +357,7 @@ class Host:
         world, rng = self.world, self.world.lots(f"probes {self.name} {self.boot}")
         yield rng.randrange(REDIAL_US // 2, REDIAL_US)
         while admission is not None and admission is self.admission:
-            for place in () if self.is_paused else places_to_probe(self.name, admission.members):
+            for place in () if self.is_paused else addresses_to_probe(self.name, admission.members):
                 for there in world.up():
                     is_cut = there is self or world.network.is_cut(self.name, there.name)
                     if there.address == place.address and not is_cut:

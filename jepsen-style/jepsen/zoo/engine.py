@@ -314,7 +314,7 @@ def _next_index_below_match() -> Off:
                 "success": answer.success,
             },
         )
-        self._heard(peer, answer.beat)
+        self._note_response(peer, answer.beat)
 
     return _handled(AppendResponse, on_answer)
 
@@ -453,7 +453,7 @@ def _checksums_not_compared() -> Off:
 
 def _rot_is_torn() -> Off:
     """Damage in the middle of a journal is treated as an incomplete write, and removed."""
-    return replaced(journal_module, _batch_behind=lambda *of: None)
+    return replaced(journal_module, _batch_after=lambda *of: None)
 
 
 def _snapshots_not_verified() -> Off:

@@ -146,20 +146,20 @@ class Statements:
         """Apply ORDER BY, LIMIT and the list of columns to the rows of a function."""
         call = statement.call
         columns = self._function(call).columns
-        places = {column.name: place for place, column in enumerate(columns)}
+        positions = {column.name: position for position, column in enumerate(columns)}
         if statement.counted_as is not None:
             counted: list[Row] = [(len(rows),)]
             return counted[: statement.limit]
         # Sorting is stable: start with the last column.
         for name, is_descending in reversed(statement.order):
-            place = places[name]
-            kind = columns[place].type
-            rows.sort(key=lambda row: _sort_key(row[place], kind), reverse=is_descending)
+            position = positions[name]
+            kind = columns[position].type
+            rows.sort(key=lambda row: _sort_key(row[position], kind), reverse=is_descending)
         rows = rows[: statement.limit]
         if statement.columns is None:
             return rows
-        chosen = [places[name] for name, _ in statement.columns]
-        return [tuple(row[place] for place in chosen) for row in rows]
+        chosen = [positions[name] for name, _ in statement.columns]
+        return [tuple(row[position] for position in chosen) for row in rows]
 
     def _function(self, call: FunctionCall) -> Function:
         """Return the function of a call, or raise SqlError."""

@@ -93,7 +93,7 @@ def resource(machine: Machine, name: str, found: Resource) -> Document:
 
 def is_in_dump(found: Session) -> bool:
     """Return whether a dump contains the session: it was opened here, or has tickets."""
-    return found.sweep_ms > 0 or any(thing[0] == KIND for thing in found.owned)
+    return found.sweep_ms > 0 or any(owned_key[0] == KIND for owned_key in found.owned)
 
 
 def _nested_session(machine: Machine, session_id: str) -> Document | None:
