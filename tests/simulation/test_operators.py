@@ -21,7 +21,7 @@ from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.operators import backup_of, post_init
 from jepsen.simulation.plan import make_plan
-from jepsen.simulation.run import GuardedBuilder
+from jepsen.simulation.run import build_node
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Host, World
 from tests.replication.group import library_clock
@@ -32,7 +32,7 @@ class Site(World):
 
     def __init__(self, nodes: int) -> None:
         plan = replace(make_plan(0, profile="quiet", nodes=nodes), spares=2, snapshot_entries=None)
-        super().__init__(plan, GuardedBuilder(), Trace())
+        super().__init__(plan, build_node, Trace())
         self.start(*self.names[:nodes])
 
     def __getitem__(self, name: str) -> Host:

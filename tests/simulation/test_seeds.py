@@ -59,7 +59,7 @@ def test_seeds_have_random_workloads() -> None:
     assert drawn.keys() == {"jobs", "locks", "tasks", workloads.MIXED}
     assert max(drawn, key=drawn.__getitem__) == workloads.DEFAULT
     assert workloads.draw(3, ["locks"]) == workloads.DEFAULT
-    assert Job(1, ablation="g4").work == Job(1, engine="stock").work == workloads.DEFAULT
+    assert Job(1, ablation="g4").work == workloads.DEFAULT
 
 
 def test_workloads_are_complete() -> None:

@@ -9,9 +9,9 @@ import time
 import click
 
 from jepsen.simulation import workloads
-from jepsen.simulation.ablations import ABLATIONS, table
+from jepsen.simulation.ablations import ABLATIONS
 from jepsen.simulation.plan import PROFILES
-from jepsen.simulation.report import Job, report, run_job, run_jobs, workers_default
+from jepsen.simulation.report import Job, report, run_job, run_jobs, table, workers_default
 from jepsen.simulation.trace import Trace
 
 
@@ -47,20 +47,12 @@ def parse_seeds(text: str) -> list[int]:
 )
 @click.option("--ablate", type=click.Choice([*ABLATIONS]), help="Disable one guard of the engine.")
 @click.option(
-    "--engine",
-    default="guarded",
-    type=click.Choice(["guarded", "stock"]),
-    help="stock is PySyncObj without the guards.",
-)
-@click.option(
     "--table",
     "wants_table",
     is_flag=True,
     help="Disable each guard in turn, and list the violations.",
 )
-@click.option(
-    "--only", help="With --table: only ablations with these prefixes, such as g1,g2,stock."
-)
+@click.option("--only", help="With --table: only ablations with these prefixes, such as g1,g2.")
 @click.option(
     "--failures", default=10, show_default=True, help="Maximum number of violations to print."
 )
@@ -74,13 +66,12 @@ def main(
     trace: bool,
     tail: int,
     ablate: str | None,
-    engine: str,
     wants_table: bool,
     only: str | None,
     failures: int,
 ) -> None:
     """Run seeds; exit with 1 if an invariant was violated."""
-    # The stock library logs many expected errors.
+    # The nodes log many expected errors.
     logging.disable(logging.CRITICAL)
     numbers = parse_seeds(seeds)
     if wants_table:
@@ -97,8 +88,7 @@ def main(
         except KeyError as error:
             raise click.UsageError(str(error.args[0])) from None
     jobs = [
-        Job(seed, profile, nodes, seconds, engine=engine, ablation=ablate, workload=workload)
-        for seed in numbers
+        Job(seed, profile, nodes, seconds, ablation=ablate, workload=workload) for seed in numbers
     ]
     began = time.perf_counter()
     if trace:

@@ -133,7 +133,6 @@ class RaftInvariants:
         on_append: called with index and term when an entry is first observed.
         on_commit: called once per index, in order, when an entry is first known to be committed.
         digest_at: returns the correct digest at a committed index.
-        synced: False for an engine without syncs; then durability is not checked.
     """
 
     def __init__(
@@ -144,7 +143,6 @@ class RaftInvariants:
         on_append: Callable[[int, int], None] = lambda index, term: None,
         on_commit: Callable[[int, int, bytes], None],
         digest_at: Callable[[int], object],
-        synced: bool = True,
     ) -> None:
         self._seen = {name: _Seen() for name in names}
         # Of the last leader that has committed an entry.
@@ -155,7 +153,6 @@ class RaftInvariants:
         self._on_append = on_append
         self._on_commit = on_commit
         self._digest_at = digest_at
-        self._synced = synced
         self._registry: dict[tuple[int, int], tuple[bytes, int | None]] = {}
         self._leaders: dict[int, str] = {}
         self._votes: dict[tuple[int, str], str] = {}
@@ -383,7 +380,7 @@ class RaftInvariants:
                 )
         if risen and replica.role == "leader":
             self._follow(name, frozenset(replica.voters))
-        if risen and self._synced:
+        if risen:
             seen.synced, seen.snapshot = replica.synced_index, replica.snapshot_index
             for other in self._seen.values():
                 self._count_durable(other)
@@ -405,8 +402,6 @@ class RaftInvariants:
         return not fell
 
     def _check_kept(self, name: str, seen: _Seen) -> None:
-        if not self._synced:
-            return
         before = seen.durable
         if not self._count_durable(seen):
             self._check_majority(

@@ -78,7 +78,7 @@ HARSH = LinkQuality(
 
 
 Connection = Mapping[str, PeerSession]
-"""The result of the handshake at each end, by node. It is empty for stock nodes, which have none."""
+"""The result of the handshake at each end, by node."""
 
 _Message = tuple[PeerHello | None, bytes]
 

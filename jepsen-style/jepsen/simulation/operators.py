@@ -146,7 +146,7 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
             break
         for wait_us in (0, rng.randrange(2 * SECOND)):
             yield wait_us
-            nodes = [host.subject for host in hosts if isinstance(host.subject, Node)]
+            nodes = [host.subject for host in hosts if host.subject is not None]
             tokens = [node.machine.tokens.last for node in nodes if node.engine.members]
             if any(token <= highest for token in tokens):
                 world.complain("tokens increase", f"restored {tokens} after {highest}")
@@ -374,7 +374,7 @@ def check_majority(world: World) -> None:
     if not world.committed:
         return
     rng, committed = world.rng_for("majority"), world.committed[-1]
-    engines = [h.subject.engine for h in world.up() if isinstance(h.subject, Node) and h.replica]
+    engines = [h.subject.engine for h in world.up() if h.subject is not None and h.replica]
     possible = [committed, *(e.members for e in engines if e.members not in world.committed)]
 
     def has_majority(hosts: Sequence[Host]) -> bool:

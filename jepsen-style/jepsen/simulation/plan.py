@@ -89,7 +89,6 @@ class Plan:
         election_max: maximum election timeout in seconds; small values cause concurrent elections.
         laws: names of the liveness checks in laws.py that apply.
         drift: clocks run at 1 ± this.
-        stock: use the library without guards.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `tests.next_version` and back.
         slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
@@ -117,7 +116,6 @@ class Plan:
     election_max: float = 0.9
     laws: tuple[str, ...] = ()
     drift: float = 0.1
-    stock: bool = False
     workload: str = "locks"
     versions: bool = False
     spares: int = 0
@@ -323,7 +321,6 @@ def make_plan(
     profile: str = "mixed",
     nodes: int | None = None,
     seconds: float = 25.0,
-    stock: bool = False,
     workload: str = "locks",
 ) -> Plan:
     """Return a random plan.
@@ -355,7 +352,7 @@ def make_plan(
     if queue < 50_000:
         clients, think_us = 3 * clients, think_us // 3
     lull_us = rng.choice((0, 0, 8 * SECOND))
-    spares = 2 if rng.random() < fixed.spares and not stock and fixed.faults is None else 0
+    spares = 2 if rng.random() < fixed.spares and fixed.faults is None else 0
     if spares:
         faults |= MEMBER_FAULTS
     if fixed.faults is not None:
@@ -369,7 +366,7 @@ def make_plan(
     clients = clients if fixed.clients is None else fixed.clients
     think_us = fixed.think_us or think_us
     # The law of the handles needs revocations, which the earlier version does not have.
-    versions = not stock and rng.random() < fixed.versions and workload != HANDLES
+    versions = rng.random() < fixed.versions and workload != HANDLES
     if versions:
         faults = {**faults, **UPGRADES}
     return Plan(
@@ -394,7 +391,6 @@ def make_plan(
         election_max=fixed.election_max or (0.9 if fixed.laws else election_max),
         laws=fixed.laws,
         drift=drift,
-        stock=stock,
         workload=workload,
         versions=versions,
         spares=spares,

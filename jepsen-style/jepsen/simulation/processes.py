@@ -176,6 +176,7 @@ class _CheckedNode:
     """A node whose requests and replies are compared with the committed log."""
 
     def __init__(self, host: Host, server: Server) -> None:
+        assert host.subject is not None
         self._node = host.subject
         self._server = server
         self._host = host
@@ -193,7 +194,7 @@ class _CheckedNode:
         if self._server.is_ending:
             raise ShuttingDown("the process has ended")
         seq: int = self._node.submit(command, replied, **options)
-        request = RequestId(self._host.name, self._world.builder.start_of(self._host), seq)
+        request = RequestId(self._host.name, self._node.replica.origin.boot, seq)
         self._world.timeline.submitted(request, self._world.now_us)
         # A node that dies gives up its requests without a call.
         self._world.timeline.given_up(request)

@@ -6,9 +6,10 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from jepsen.simulation import workloads
+from jepsen.simulation.ablations import ABLATIONS
 from jepsen.simulation.plan import make_plan
 from jepsen.simulation.run import simulate
 from jepsen.simulation.trace import Trace
@@ -37,7 +38,6 @@ class Job:
     profile: str = "mixed"
     nodes: int | None = None
     seconds: float = 25.0
-    engine: str = "guarded"
     ablation: str | None = None
     workload: str | None = None
 
@@ -46,8 +46,7 @@ class Job:
         """Return the workload; by default a random one, unless a guard is turned off."""
         if self.workload is not None:
             return self.workload
-        is_whole = self.engine == "guarded" and self.ablation is None
-        return workloads.draw(self.seed) if is_whole else workloads.DEFAULT
+        return workloads.draw(self.seed) if self.ablation is None else workloads.DEFAULT
 
     def replay(self) -> str:
         """Return the command that repeats this run and prints its trace."""
@@ -58,8 +57,6 @@ class Job:
             arguments.append(f"--nodes {self.nodes}")
         if self.seconds != 25.0:
             arguments.append(f"--seconds {self.seconds:g}")
-        if self.engine != "guarded":
-            arguments.append(f"--engine {self.engine}")
         if self.ablation is not None:
             arguments.append(f"--ablate {self.ablation}")
         if self.ablation is None or self.workload is not None:
@@ -69,28 +66,14 @@ class Job:
 
 def run_job(job: Job, trace: Trace | None = None) -> Result:
     """Run a seed in this process."""
-    # Imported late, because these modules patch others while they are used.
-    from jepsen.simulation.ablations import ABLATIONS, prepare
-    from jepsen.simulation.stock import StockBuilder
-
-    is_stock = job.engine == "stock"
     plan = make_plan(
-        job.seed,
-        profile=job.profile,
-        nodes=job.nodes,
-        seconds=job.seconds,
-        stock=is_stock,
-        workload=job.work,
+        job.seed, profile=job.profile, nodes=job.nodes, seconds=job.seconds, workload=job.work
     )
-    if is_stock:
-        # The stock library has no confirmed reads, so they would hide other violations.
-        share = plan.read_share if job.profile == "calm" else 0.0
-        with StockBuilder() as stock:
-            return simulate(replace(plan, read_share=share), stock, trace=trace)
     if job.ablation is None:
         return simulate(plan, trace=trace)
-    with prepare(ABLATIONS[job.ablation]) as (ablated, change):
-        return simulate(change(plan), ablated, trace=trace)
+    ablation = ABLATIONS[job.ablation]
+    with ablation.off():
+        return simulate(ablation.change(plan), trace=trace)
 
 
 def run_jobs(jobs: Sequence[Job], workers: int) -> Iterator[tuple[Job, Result]]:
@@ -159,6 +142,46 @@ def report(
         elif summary.seeds % 100 == 0:
             echo(f"... {summary.seeds} seeds, {len(summary.failures)} with a violation")
     return summary
+
+
+def table(
+    seeds: Sequence[int], seconds: float, workers: int, only: str | None = None
+) -> Iterator[str]:
+    """Run all ablations with these seeds, and yield lines of a table.
+
+    `only`: prefixes of names, separated by commas.
+    """
+    yield "| switched off | guard | faults | hit/run | first seed | what breaks (seeds) |"
+    yield "|---|---|---|---|---|---|"
+    runs: list[tuple[str, str, list[Job]]] = [
+        (
+            f"{ablation.what} (`{name}`)",
+            ablation.guard,
+            [
+                Job(
+                    seed,
+                    ablation.profile,
+                    ablation.nodes,
+                    seconds,
+                    ablation=name,
+                    workload=ablation.workload,
+                )
+                for seed in seeds
+            ],
+        )
+        for name, ablation in ABLATIONS.items()
+        if only is None or name.startswith(tuple(only.split(",")))
+    ]
+    for what, guard, jobs in runs:
+        broken: Counter[str] = Counter()
+        first: int | None = None
+        for job, result in run_jobs(jobs, workers):
+            if result.invariant is not None:
+                broken[result.invariant] += 1
+                first = job.seed if first is None else first
+        laws = ", ".join(f"{law} ({count})" for law, count in broken.most_common())
+        hit = f"{broken.total()}/{len(jobs)}"
+        yield f"| {what} | {guard} | {jobs[0].profile} | {hit} | {first} | {laws or 'nothing'} |"
 
 
 def workers_default() -> int:

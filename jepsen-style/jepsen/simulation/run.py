@@ -17,12 +17,11 @@ from coterie.machine.machine import Machine
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
-from coterie.replication.engine import EngineSettings, use_clock
+from coterie.replication.engine import EngineSettings
 from coterie.storage.background import inline
 from coterie.storage.identity import Identity
 from coterie.storage.snapshots import InlineDumper
 from coterie.wire import snapshot
-from coterie.wire.members import Members
 from jepsen.simulation import faults, handles, operators, workloads
 from jepsen.simulation.clients import Client, Probe
 from jepsen.simulation.invariants import Entry, Violation
@@ -31,20 +30,13 @@ from jepsen.simulation.network import MS, SECOND, TCP
 from jepsen.simulation.plan import Plan
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.workloads.base import Workload
-from jepsen.simulation.world import Builder, Host, Result, Subject, World
+from jepsen.simulation.world import Host, Result, World
 from tests.next_version import next_version
 
 CALM = replace(TCP, name="calm", slow=0.0)
 
 HEAL_US = 15 * SECOND
 """Time after the last fault until the cluster must work and all nodes must agree."""
-
-
-LATE_MS = 50
-"""Time after a deadline until a healthy leader must have replicated it."""
-
-TIME_EVERY_MS = 500
-"""Maximum age of the last entry while there are deadlines."""
 
 POLL_US = 10 * MS
 """How often the time with a leader is measured."""
@@ -122,153 +114,90 @@ class GuardedReplica:
         return machine.digest if machine.index == self._engine.applied_index else None
 
 
-class GuardedBuilder:
-    """Creates production nodes, or a subclass with a guard turned off."""
-
-    synced = True
-
-    def __init__(self, node_type: type[Node] = Node) -> None:
-        self._node_type = node_type
-
-    def enter(self, host: Host) -> None:
-        """Set the clock of the library, which is global."""
-        use_clock(host.now)
-
-    def settings(self, host: Host) -> NodeSettings:
-        """Return settings with small segments and chunks, for frequent rotations and transfers."""
-        plan = host.world.plan
-        entries = plan.snapshot_entries
-        return NodeSettings(
-            node=host.name,
-            peers=host.named_peers,
-            address=host.address,
-            http=f"{host.name}:7101",
-            newest_level=host.newest,
-            segment_bytes=4096,
-            queue_requests_max=plan.queue,
-            forward_bytes_max=plan.append_bytes_max // 64,
-            slow_disk_after=1.0,
-            engine=EngineSettings(
-                window=plan.window,
-                append_bytes_max=plan.append_bytes_max,
-                append_window_bytes=plan.append_bytes_max // 4,
-                apply_bytes_max=plan.append_bytes_max // 32,
-                election_max=plan.election_max,
-                snapshot_entries=50_000 if entries is None else entries,
-                snapshot_chunk_bytes=300,
-                snapshot_window_bytes=1_200,
-            ),
-        )
-
-    def build(self, host: Host) -> tuple[Subject, GuardedReplica, int]:
-        """Recover a node from its disk."""
-        world = host.world
-        identity = Identity.open(
-            host.disk,
-            cluster="simulation",
-            node=host.name,
-            fresh_unique=host.identity,
-            start=f"{host.boot:x}",
-        )
-        host.admission = Admission(identity, (b"secret",))
-        rng = random.Random(f"{world.plan.seed}/background {host.name} {host.boot}")
-
-        def later(work: Callable[[], object]) -> Future[object]:
-            future: Future[object] = Future()
-            delay_us = rng.randrange(rng.choice((20 * MS, 20 * MS, 1_000 * MS)))
-            world.after(delay_us, future.set_result, work(), lane=host.lane)
-            return future
-
-        node = self._node_type(
-            self.settings(host),
-            admission=host.admission,
-            follow=host.follow,
-            disk=host.disk,
-            clock=host.now,
-            wall_ms=host.wall_ms,
-            rng=random.Random(f"{world.plan.seed}/node {host.name} {host.boot}"),
-            send=host.send,
-            dumper=InlineDumper,
-            background=later if world.plan.threaded else inline,
-        )
-        return node, GuardedReplica(node), identity.boot
-
-    def start_of(self, host: Host) -> int:
-        """Return the number of the start in the ids of requests."""
-        assert isinstance(host.subject, Node)
-        return host.subject.replica.origin.boot
-
-    def members(self, host: Host) -> Members | None:
-        """Return the members in force at a node."""
-        return host.subject.engine.members if isinstance(host.subject, Node) else None
-
-    def wait_for_disk(self, subject: Subject) -> None:
-        """Write and sync the journal."""
-        assert isinstance(subject, Node)
-        subject.wait_for_disk()
-
-    def crashed(self, host: Host, subject: Subject, *, power: bool) -> None:
-        """Add the counters of the node to the summary."""
-        assert isinstance(subject, Node)
-        host.world.count("snapshots installed", subject.engine.snapshots_installed)
-
-    def now_ms(self, subject: Subject) -> int:
-        """Return the cluster time of a leader."""
-        assert isinstance(subject, Node)
-        return subject.now_ms()
-
-    def overdue(self, subject: Subject) -> str | None:
-        """Return the overdue work that a healthy leader should have replicated."""
-        assert isinstance(subject, Node)
-        engine, machine, clock = subject.engine, subject.machine, subject.replica.cluster_clock
-        if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:
-            return None
-        now_ms, due_ms = clock.now_ms(subject.health.round_at), machine.next_deadline_ms()
-        if due_ms is not None and now_ms > due_ms + LATE_MS:
-            return f"a deadline was due at {due_ms} ms, and the time is {now_ms} ms"
-        if due_ms is not None and now_ms > machine.now_ms + TIME_EVERY_MS + LATE_MS:
-            return f"the last entry has the time {machine.now_ms} ms, and the time is {now_ms} ms"
-        return None
-
-    def full_state(self, subject: Subject) -> bytes:
-        """Return the snapshot that the node would write."""
-        assert isinstance(subject, Node)
-        return b"".join(snapshot.encode(subject.machine.dump()))
-
-    def history(self, subject: Subject) -> EventLog:
-        """Return the event log."""
-        assert isinstance(subject, Node)
-        return subject.machine.history
-
-    def orphans(self, subject: Subject) -> Sequence[int]:
-        """Return waiting requests that this node accepted and has abandoned."""
-        assert isinstance(subject, Node)
-        machine, (node, boot) = subject.machine, subject.replica.origin
-        known = machine.requests.origins.get(node)
-        waits = [] if known is None else machine.waits_of(Origin(node, known.boot))
-        return [
-            seq for seq in waits if known.boot != boot or subject.requests.pending.get(seq) is None
-        ]
+def _settings(host: Host) -> NodeSettings:
+    """Return settings with small segments and chunks, for frequent rotations and transfers."""
+    plan = host.world.plan
+    entries = plan.snapshot_entries
+    return NodeSettings(
+        node=host.name,
+        peers=host.named_peers,
+        address=host.address,
+        http=f"{host.name}:7101",
+        newest_level=host.newest,
+        segment_bytes=4096,
+        queue_requests_max=plan.queue,
+        forward_bytes_max=plan.append_bytes_max // 64,
+        slow_disk_after=1.0,
+        engine=EngineSettings(
+            window=plan.window,
+            append_bytes_max=plan.append_bytes_max,
+            append_window_bytes=plan.append_bytes_max // 4,
+            apply_bytes_max=plan.append_bytes_max // 32,
+            election_max=plan.election_max,
+            snapshot_entries=50_000 if entries is None else entries,
+            snapshot_chunk_bytes=300,
+            snapshot_window_bytes=1_200,
+        ),
+    )
 
 
-def simulate(
-    plan: Plan,
-    builder: Builder | None = None,
-    *,
-    trace: Trace | None = None,
-) -> Result:
+def build_node(host: Host) -> tuple[Node, GuardedReplica]:
+    """Recover a node from its disk."""
+    world = host.world
+    identity = Identity.open(
+        host.disk,
+        cluster="simulation",
+        node=host.name,
+        fresh_unique=host.identity,
+        start=f"{host.boot:x}",
+    )
+    host.admission = Admission(identity, (b"secret",))
+    rng = random.Random(f"{world.plan.seed}/background {host.name} {host.boot}")
+
+    def later(work: Callable[[], object]) -> Future[object]:
+        future: Future[object] = Future()
+        delay_us = rng.randrange(rng.choice((20 * MS, 20 * MS, 1_000 * MS)))
+        world.after(delay_us, future.set_result, work(), lane=host.lane)
+        return future
+
+    node = Node(
+        _settings(host),
+        admission=host.admission,
+        follow=host.follow,
+        disk=host.disk,
+        clock=host.now,
+        wall_ms=host.wall_ms,
+        rng=random.Random(f"{world.plan.seed}/node {host.name} {host.boot}"),
+        send=host.send,
+        dumper=InlineDumper,
+        background=later if world.plan.threaded else inline,
+    )
+    return node, GuardedReplica(node)
+
+
+def _orphans(subject: Node) -> Sequence[int]:
+    """Return waiting requests that this node accepted and has abandoned."""
+    machine, (node, boot) = subject.machine, subject.replica.origin
+    known = machine.requests.origins.get(node)
+    if known is None:
+        return []
+    waits = machine.waits_of(Origin(node, known.boot))
+    return [seq for seq in waits if known.boot != boot or subject.requests.pending.get(seq) is None]
+
+
+def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
     """Run a seed. Violations are part of the result, not exceptions."""
     with (
         next_version() if plan.versions else contextlib.nullcontext(),
         patch.dict(limits.RELEASED_PER_STEP_MAX, {2: 1} if plan.slow_ends else {}),
     ):
-        return _simulate(plan, builder, trace or Trace())
+        return _simulate(plan, trace or Trace())
 
 
-def _simulate(plan: Plan, builder: Builder | None, trace: Trace) -> Result:
+def _simulate(plan: Plan, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
     checkers = [workloads.Checker if plan.slow_ends else workload.checker for workload in found]
-    world = World(plan, builder or GuardedBuilder(), trace, checkers)
+    world = World(plan, build_node, trace, checkers)
     world.log("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()
     gc.disable()
@@ -309,13 +238,12 @@ def _run(world: World, found: Sequence[Workload]) -> None:
     rng = world.rng_for("start")
     for host in world.hosts.values():
         world.at(rng.randrange(100 * MS), host.start, lane=host.lane)
-    if not plan.stock:
-        world.spawn(operators.found(world), lane=40)
-        # Otherwise, the faults could prevent it for the whole run, and test nothing else.
-        while not (world.committed or plan.faults_while_founding):
-            if world.now_us > HEAL_US:
-                raise Violation("init founds a cluster", "no members are committed")
-            world.run_until(world.now_us + 10 * POLL_US)
+    world.spawn(operators.found(world), lane=40)
+    # Otherwise, the faults could prevent it for the whole run, and test nothing else.
+    while not (world.committed or plan.faults_while_founding):
+        if world.now_us > HEAL_US:
+            raise Violation("init founds a cluster", "no members are committed")
+        world.run_until(world.now_us + 10 * POLL_US)
     clients = [Client(world, number, found) for number in range(plan.clients) if found]
     until_us = world.now_us + int(plan.seconds * SECOND)
     world.spawn(faults.run(world, until_us, faults.FAULTS | operators.FAULTS), lane=40)
@@ -371,7 +299,7 @@ def _settle(world: World) -> None:
     def unsettled() -> str | None:
         """Return which of the nodes' own commands have not taken effect, if any."""
         for host in hosts:
-            if host.subject is not None and (seqs := world.builder.orphans(host.subject)):
+            if host.subject is not None and (seqs := _orphans(host.subject)):
                 return f"requests {seqs} of {host.name} wait in queues, but their clients have disconnected"
         if asked := len(timeline.machine.tasks.slots):
             return f"{asked} schedules have no next slot"
@@ -417,12 +345,12 @@ def _settle(world: World) -> None:
     _check_load(timeline.machine, expected)
     for host in hosts:
         assert host.subject is not None
-        world.builder.crashed(host, host.subject, power=False)
-        if world.builder.full_state(host.subject) != expected:
+        world.count("snapshots installed", host.subject.engine.snapshots_installed)
+        if b"".join(snapshot.encode(host.subject.machine.dump())) != expected:
             raise Violation(
                 "equal states", f"the final state of {host.name} does not match the log"
             )
-        _check_events(host.name, world.builder.history(host.subject), timeline.machine.history)
+        _check_events(host.name, host.subject.machine.history, timeline.machine.history)
     world.log("world", f"all agree at {raft.top}")
 
 
@@ -448,21 +376,21 @@ def _check_events(name: str, actual: EventLog, expected: EventLog) -> None:
         raise Violation("equal events", f"the events of {name} after {first} do not match the log")
 
 
-def _clock(world: World, host: Host) -> int:
+def _clock(host: Host) -> int:
     assert host.subject is not None
-    return world.builder.now_ms(host.subject)
+    return host.subject.now_ms()
 
 
 def _check_expiry(world: World) -> None:
     """Check that sessions expire soon after their deadline, even without requests."""
     first = world.leader()
-    before_ms = 0 if first is None or first.subject is None else _clock(world, first)
+    before_ms = 0 if first is None or first.subject is None else _clock(first)
     world.run_until(world.now_us + SECOND)
     leader = world.leader()
     if leader is None or leader.subject is None:
         raise Violation("works again after healing", "no leader, although there is no fault")
-    now_ms = _clock(world, leader)
-    if leader is first and not world.plan.stock and now_ms - before_ms < GAIN_MS:
+    now_ms = _clock(leader)
+    if leader is first and now_ms - before_ms < GAIN_MS:
         raise Violation(
             "cluster time goes on",
             f"{leader.name} leads, and its clock went from {before_ms} to {now_ms} ms in a second",

@@ -11,20 +11,20 @@ import random
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.errors import CoterieError
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.events import EventLog
+from coterie.node.node import Node
 from coterie.node.pending import RequestAnswered, RequestFailed
 from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_probe
 from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
 from coterie.replication.base import MEMBERS
-from coterie.replication.engine import EngineSettings
+from coterie.replication.engine import EngineSettings, use_clock
 from coterie.storage.disk import DiskFailed
 from coterie.storage.identity import IdentityMismatch
 from coterie.wire import frames
@@ -54,81 +54,11 @@ CLEAN_REFUSALS = ("JournalCorrupt", "SnapshotCorrupt", "IdentityMismatch", "Engi
 
 READ = "read"
 
+LATE_MS = 50
+"""Time after a deadline until a healthy leader must have replicated it."""
 
-class Subject(Protocol):
-    """A simulated node: the production node, or the stock library."""
-
-    def connected(self, peer: str) -> None: ...
-
-    def disconnected(self, peer: str) -> None: ...
-
-    def receive(self, sender: Any, frame: bytes) -> None:
-        """Receive a frame; the sender is a hello, or the name of a stock node."""
-
-    def begin_round(self) -> bool:
-        """Run a round until its disk I/O; return whether it must wait for the disk."""
-
-    def end_round(self) -> float:
-        """Complete the round; return the seconds until the next one."""
-
-    def submit(
-        self,
-        command: Command,
-        on_reply: Callable[[Any], None],
-        *,
-        timeout_ms: int = 10_000,
-        key: str | None = None,
-        fingerprint: bytes | None = None,
-    ) -> int: ...
-
-    def abandon(self, seq: int) -> None: ...
-
-    def read(self, on_ready: Callable[[Any], None], *, timeout_ms: int = 10_000) -> None: ...
-
-    def transfer(self, to: str | None, on_reply: Callable[[Any], None]) -> None: ...
-
-    @property
-    def applied_index(self) -> int: ...
-
-
-class Builder(Protocol):
-    """Creates nodes: production nodes, stock nodes, or nodes with a guard turned off."""
-
-    synced: bool
-    """Return whether the journal is synced, so that durability can be checked."""
-
-    def build(self, host: Host) -> tuple[Subject, Replica, int]:
-        """Recover a node from the disk of the host. `boot` is part of request ids."""
-
-    def start_of(self, host: Host) -> int:
-        """Return the number of the start in the ids of requests."""
-
-    def members(self, host: Host) -> Members | None:
-        """Return the members in force at a node."""
-
-    def enter(self, host: Host) -> None:
-        """Set global state, before every call into the node of this host."""
-
-    def wait_for_disk(self, subject: Subject) -> None:
-        """Write and sync, between the two parts of a round."""
-
-    def crashed(self, host: Host, subject: Subject, *, power: bool) -> None:
-        """Clean up after the process of a node has ended."""
-
-    def now_ms(self, subject: Subject) -> int:
-        """Return the cluster time of a leader."""
-
-    def overdue(self, subject: Subject) -> str | None:
-        """Return the work that a healthy leader should have done in the last round."""
-
-    def full_state(self, subject: Subject) -> bytes:
-        """Return the whole state, for the final comparison."""
-
-    def history(self, subject: Subject) -> EventLog:
-        """Return the event log."""
-
-    def orphans(self, subject: Subject) -> Sequence[int]:
-        """Return waiting requests that this node accepted and has abandoned."""
+TIME_EVERY_MS = 500
+"""Maximum age of the last entry while there are deadlines."""
 
 
 @dataclass(slots=True)
@@ -194,7 +124,7 @@ class Host:
         # The feature level that its version reads.
         self.newest = 1 if world.plan.versions else levels.LEVEL
         self.installed_us = 0  # when its version was installed
-        self.subject: Subject | None = None
+        self.subject: Node | None = None
         self.replica: Replica | None = None
         self.identity = f"unique-{name}"
         self.may_found = False  # an operator has asked it to
@@ -205,7 +135,6 @@ class Host:
         self.greeted: set[str] = set()  # identities that have completed a handshake with this disk
         self.copy: OldCopy | None = None  # of its disk
         self.boot = 0  # number of starts, including failed ones
-        self.origin_boot = 0  # counted by the node itself
         self.is_refused = False  # a bit was flipped: the node must not start again
         self.flipped: tuple[str, int] | None = None
         self.is_flip_at_end = False
@@ -317,9 +246,9 @@ class Host:
         self.disk.fail_before = 0.0 if world.is_calm else world.plan.stop_share
         cuts_installs = "cut_install" in world.plan.faults and not world.is_calm
         self.disk.cut_installs = CUT_INSTALLS if cuts_installs else 0.0
-        world.builder.enter(self)
+        use_clock(self.now)  # The clock of the library is global.
         try:
-            self.subject, self.replica, self.origin_boot = world.builder.build(self)
+            self.subject, self.replica = world.build_node(self)
         except (Stopped, DiskFailed) as death:
             self._died(f"crashed during startup: {death}")
             return
@@ -462,7 +391,7 @@ class Host:
         subject, self.subject, self.replica = self.subject, None, None
         self.admission = None
         if subject is not None:
-            world.builder.crashed(self, subject, power=power)
+            world.count("snapshots installed", subject.engine.snapshots_installed)
         self.disk.crash(power=power)
         self.disk.full = self.disk.write_fails = self.disk.sync_fails = False
         self.paused_us = 0
@@ -547,12 +476,12 @@ class Host:
         else:
             self._guarded(self._round)
 
-    def _guarded(self, work: Callable[[Subject], float | None]) -> None:
+    def _guarded(self, work: Callable[[Node], float | None]) -> None:
         """Call the node, check its state, deliver its replies, and schedule the next round."""
         world, subject = self.world, self.subject
         assert subject is not None
         self._cost_us = self._clock_reads = 0
-        world.builder.enter(self)
+        use_clock(self.now)  # The clock of the library is global.
         try:
             wait = work(subject)
         except (Stopped, DiskFailed) as death:
@@ -590,7 +519,7 @@ class Host:
             self.wake(self._busy_us + max(1, int(wait * 1e6 / self.clock.rate) + 1))
         self._cost_us = 0
 
-    def _round(self, subject: Subject) -> float | None:
+    def _round(self, subject: Node) -> float | None:
         """Run a round; return None if it continues after disk I/O."""
         self._take_in(subject)
         self._leave_out_stop()
@@ -602,16 +531,16 @@ class Host:
             if self.world.plan.threaded:
                 self._begin_sync(subject)
                 return None
-            self.world.builder.wait_for_disk(subject)
+            subject.wait_for_disk()
         return subject.end_round()
 
-    def _begin_sync(self, subject: Subject) -> None:
+    def _begin_sync(self, subject: Node) -> None:
         """Wait for the disk in a thread, which ends at a random time."""
         least_us, most_us = self.sync_us
         delay_us = least_us + int((most_us - least_us) * self.rng.random())
         is_early = self.rng.random() < 0.5
         if is_early:
-            self.world.builder.wait_for_disk(subject)
+            subject.wait_for_disk()
             self._cost_us = 0
         self._is_syncing, self._has_taken_in = True, False
         self.world.after(delay_us, self._end_sync, is_early, self.boot, lane=self.lane)
@@ -623,9 +552,9 @@ class Host:
             self.world.at(self.paused_us, self._end_sync, is_early, boot, lane=self.lane)
             return
 
-        def finish(subject: Subject) -> float:
+        def finish(subject: Node) -> float:
             if not is_early:
-                self.world.builder.wait_for_disk(subject)
+                subject.wait_for_disk()
             self._cost_us = 0
             self._is_syncing = False
             wait = subject.end_round()
@@ -633,7 +562,7 @@ class Host:
 
         self._guarded(finish)
 
-    def _take_in(self, subject: Subject) -> None:
+    def _take_in(self, subject: Node) -> None:
         """Process all new input."""
         inbox = self._inbox
         while inbox:
@@ -657,7 +586,7 @@ class Host:
             elif kind == "do":
                 first(subject)
 
-    def _submit(self, subject: Subject, call: Call) -> None:
+    def _submit(self, subject: Node, call: Call) -> None:
         def on_reply(reply: RequestAnswered | RequestFailed) -> None:
             call.replies += 1
             if call.replies > 1:
@@ -680,7 +609,7 @@ class Host:
         except CoterieError as error:
             on_reply(RequestFailed(error))
             return
-        call.request = RequestId(self.name, self.world.builder.start_of(self), seq)
+        call.request = RequestId(self.name, subject.replica.origin.boot, seq)
         self.world.timeline.submitted(call.request, call.began_us)
 
     def _settle(self, call: Call, reply: RequestAnswered | RequestFailed, position: int) -> None:
@@ -726,9 +655,9 @@ class Host:
             left_out_us = int(stopped_us * (1 - world.plan.drift)) - CHECK_QUORUM_US
             world.timeline.stopped_us += max(0, left_out_us)
 
-    def _watch_duties(self, subject: Subject) -> None:
+    def _watch_duties(self, subject: Node) -> None:
         """Check that due tasks are done in the next round. A new leader may need this round."""
-        before, self._overdue = self._overdue, self.world.builder.overdue(subject)
+        before, self._overdue = self._overdue, _overdue(subject)
         if before is not None and self._overdue is not None:
             raise Violation("deadlines are processed", f"{self.name} is late: {self._overdue}")
 
@@ -771,12 +700,12 @@ class World:
     def __init__(
         self,
         plan: Plan,
-        builder: Builder,
+        build_node: Callable[[Host], tuple[Node, Replica]],
         trace: Trace,
         checkers: Sequence[Callable[[Complain], Checker]] = (),
     ) -> None:
         self.plan = plan
-        self.builder = builder
+        self.build_node = build_node
         self.trace = trace
         self.now_us = 0
         self.steps = 0
@@ -808,7 +737,6 @@ class World:
             on_append=self.timeline.appended,
             on_commit=self._on_commit,
             digest_at=self.timeline.digest_at,
-            synced=builder.synced,
         )
         self.network = Network(self, self.names, plan.link_quality, self.rng_for)
         self.hosts = {name: Host(self, name) for name in self.names}
@@ -952,8 +880,6 @@ class World:
 
     def dial(self, source: str, target: str) -> Connection | None:
         """Run the real handshake with each of these processes, until one succeeds."""
-        if self.plan.stock:
-            return {}
         here = self.hosts[source]
         for there in self._listeners(here, target):
             if here.admission is None or there.admission is None:
@@ -999,12 +925,12 @@ class World:
     def members(self) -> Members | None:
         """Return the members in force at the leader."""
         leader = self.leader()
-        return None if leader is None else self.builder.members(leader)
+        return None if leader is None or leader.subject is None else leader.subject.engine.members
 
     def committed_members(self) -> Members | None:
         """Like `members`, but None during a change, because the next leader may take it back."""
         leader, members = self.leader(), self.members()
-        if leader is None or members is None:
+        if leader is None or leader.subject is None or members is None:
             return None
         engine = leader.subject.engine
         return members if engine.members_index <= engine.commit_index else None
@@ -1056,6 +982,19 @@ class World:
         if host is None or host.replica is None or not host.replica.serves or host.is_stuck:
             return None
         return host
+
+
+def _overdue(subject: Node) -> str | None:
+    """Return the overdue work that a healthy leader should have replicated."""
+    engine, machine, clock = subject.engine, subject.machine, subject.replica.cluster_clock
+    if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:
+        return None
+    now_ms, due_ms = clock.now_ms(subject.health.round_at), machine.next_deadline_ms()
+    if due_ms is not None and now_ms > due_ms + LATE_MS:
+        return f"a deadline was due at {due_ms} ms, and the time is {now_ms} ms"
+    if due_ms is not None and now_ms > machine.now_ms + TIME_EVERY_MS + LATE_MS:
+        return f"the last entry has the time {machine.now_ms} ms, and the time is {now_ms} ms"
+    return None
 
 
 @dataclass(slots=True)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import importlib
 import logging
 import os
 import subprocess
@@ -21,6 +20,10 @@ import msgspec
 
 from jepsen import runner
 from jepsen.runner import Plan, Tools
+from jepsen.simulation.ablations import change_of
+from jepsen.simulation.plan import make_plan
+from jepsen.simulation.run import simulate
+from jepsen.simulation.world import Result
 from jepsen.system import COTERIE, System
 from jepsen.verdicts import Verdict
 from jepsen.zoo import serve
@@ -172,14 +175,10 @@ def _unlogged() -> Iterator[None]:
         logging.disable(before)
 
 
-def simulated(hunt: Simulated, seed: int, plant: Plant | None) -> Any:
+def simulated(hunt: Simulated, seed: int, plant: Plant | None) -> Result:
     """Run one seed with or without the bug; return the simulator's result."""
-    # Imported only when needed: the simulator belongs to the tests, and real nodes do not need it.
-    plans = importlib.import_module("jepsen.simulation.plan")
-    runs = importlib.import_module("jepsen.simulation.run")
-    ablations = importlib.import_module("jepsen.simulation.ablations")
-    plan = ablations.change_of(hunt)(
-        plans.make_plan(
+    plan = change_of(hunt)(
+        make_plan(
             seed,
             profile=hunt.profile,
             nodes=hunt.nodes,
@@ -188,7 +187,7 @@ def simulated(hunt: Simulated, seed: int, plant: Plant | None) -> Any:
         )
     )
     with planted(plant):
-        return runs.simulate(plan)
+        return simulate(plan)
 
 
 def replay(plant: Plant, seed: int) -> str:
