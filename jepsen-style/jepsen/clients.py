@@ -15,19 +15,16 @@ import time
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
 from contextlib import asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 import aiohttp
 import msgspec
 from msgspec.structs import replace
 from yarl import URL
 
+from jepsen.arena import Arena
 from jepsen.channel import Channel
 from jepsen.history import Type
-
-if TYPE_CHECKING:
-    # At run time, only workloads import clients.
-    from jepsen.workloads.arena import Arena
 
 CONNECT_S: Final = 1.0
 TIMEOUT_S: Final = 3.0

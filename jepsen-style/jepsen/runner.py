@@ -24,6 +24,7 @@ from typing import Final
 
 import coterie
 from jepsen import nemeses, reports, testbed, workloads
+from jepsen.arena import Arena
 from jepsen.checkers.backups import Backups
 from jepsen.checkers.hygiene import Hygiene
 from jepsen.checkers.operators import Elections, OneCluster
@@ -37,7 +38,6 @@ from jepsen.system import COTERIE, System
 from jepsen.testbed import Testbed
 from jepsen.toxiproxy import Server
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import Workload
 
 CALM_S: Final = 4.0

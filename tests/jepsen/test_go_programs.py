@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from jepsen.tools import go_programs
-from jepsen.tools.toxiproxy_server import CannotBuildError
+from jepsen.tools.go_programs import CannotBuildError
 
 
 def test_all_dependencies_are_pinned() -> None:

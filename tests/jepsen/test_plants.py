@@ -21,7 +21,7 @@ from jepsen import nemeses, workloads
 from jepsen.simulation import faults, operators
 from jepsen.simulation import workloads as simulated_workloads
 from jepsen.simulation.plan import PROFILES
-from jepsen.tools.toxiproxy_server import ROOT
+from jepsen.tools.go_programs import ROOT
 from jepsen.zoo import hunt
 from jepsen.zoo.bug import Plant, edited, planted, replaced
 from jepsen.zoo.registry import ZOO

@@ -9,12 +9,12 @@ import aiohttp
 import pytest
 
 from jepsen import history
+from jepsen.arena import Arena
 from jepsen.history import Line, Recorder, Type
 from jepsen.nemeses.base import NEMESIS
 from jepsen.runner import Outcome, Plan, Tools, outages, run
 from jepsen.toxiproxy import Server
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.arena import Arena
 
 
 class Opened:

@@ -12,7 +12,7 @@ import pytest
 
 from coterie.replication.engine import Engine
 from jepsen.runner import Plan
-from jepsen.tools.toxiproxy_server import ROOT
+from jepsen.tools.go_programs import ROOT
 from jepsen.zoo import hunt, serve, table
 from jepsen.zoo.bug import Plant, Simulated, replaced
 from jepsen.zoo.hunt import Found

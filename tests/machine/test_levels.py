@@ -20,9 +20,9 @@ from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
+from jepsen.simulation.next_version import next_version
 from tests.machine.drive import Drive
 from tests.machine.snapshots import reloaded
-from tests.next_version import next_version
 from tests.wire import record_levels
 
 RELEASE = ReleaseSemaphore("1-s", "pool", 7, 2)

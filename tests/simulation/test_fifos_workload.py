@@ -12,7 +12,7 @@ from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.workloads.base import Checker, Entry, NewOutcome
+from jepsen.simulation.checker import Checker, Entry, NewOutcome
 from jepsen.simulation.workloads.fifos import ACCEPT_MS, DONE_MS, FIFOS, FifoChecker
 from jepsen.simulation.workloads.rooms import RoomChecker
 

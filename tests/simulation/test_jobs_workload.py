@@ -25,7 +25,7 @@ from coterie.api.jobs import (
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
-from jepsen.simulation.workloads.base import Entry, NewOutcome
+from jepsen.simulation.checker import Entry, NewOutcome
 from jepsen.simulation.workloads.jobs import JobChecker
 
 REQUEST = RequestId("a", 1, 1)

@@ -17,7 +17,6 @@ from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.storage.copies import STARTS_KEPT
 from coterie.wire.frames import MembersRequest
-from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.operators import backup_of, post_init
 from jepsen.simulation.plan import make_plan
@@ -397,7 +396,7 @@ def test_the_status_says_why_a_member_is_refused() -> None:
 def set_back(site: Site, name: str, *, writes: int = 5) -> None:
     """Copy the disk of a running node, write without n3, and give the stopped node the copy."""
     site.stop("n3")
-    site[name].copy = OldCopy(site[name])
+    site[name].take_copy()
     site.put("n1", writes)
     site.stop(name)
     site.run_until(site.now_us + 50 * MS)
@@ -442,7 +441,7 @@ def test_a_majority_with_a_copy_does_not_overrule_a_longer_log(reachable: str) -
     site = founded()
     site.lead("n1")
     site.stop("n3")
-    site["n2"].copy = OldCopy(site["n2"])
+    site["n2"].take_copy()
     site.put("n1", 6)
     site.stop("n1", "n2")
     site["n2"].set_back()
@@ -473,7 +472,7 @@ def test_a_copy_is_not_detected_if_no_witness_is_reachable() -> None:
 def grown_from_one() -> Site:
     """Return three voters. n1 has no `peers`, and a copy from the time when it was the only one."""
     site = founded(1)
-    site["n1"].copy = OldCopy(site["n1"])
+    site["n1"].take_copy()
     site.add("n2")
     site.add("n3")
     site.put("n1")

@@ -22,8 +22,8 @@ from coterie.machine.kernel.entry import Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest
+from jepsen.simulation.checker import Checker
 from jepsen.simulation.timeline import Timeline
-from jepsen.simulation.workloads.base import Checker
 from jepsen.simulation.workloads.locks import LockChecker
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from jepsen.arena import Arena
 from jepsen.nemeses import (
     clients,
     clocks,
@@ -23,7 +24,6 @@ from jepsen.nemeses import (
     processes,
 )
 from jepsen.nemeses.base import Fault, FaultContext, Lanes, Nemesis
-from jepsen.workloads.arena import Arena
 
 __all__ = [
     "FAMILIES",

@@ -21,9 +21,9 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
+from jepsen.arena import Arena
 from jepsen.history import Recorder, Type
 from jepsen.testbed import Testbed
-from jepsen.workloads.arena import Arena
 
 NEMESIS: Final = -1
 FACTS: Final = -2

@@ -7,9 +7,9 @@ their requests. Outcomes are checked when the reply leaves the node.
 from __future__ import annotations
 
 import random
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from coterie.api.schema.base import Command, Outcome, SessionExpired, SessionNotFound
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened
@@ -17,12 +17,10 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.responses import OpenedSession
 from coterie.errors import CoterieError, Refused
 from coterie.node.pending import RequestAnswered, RequestFailed
+from jepsen.simulation.checker import Checker, Complain
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.sdk import SdkClient, Until, driven
 from jepsen.simulation.world import READ, Call, Host, World
-
-if TYPE_CHECKING:
-    from jepsen.simulation.workloads.base import Workload
 
 OVERDUE_US = 4 * SECOND
 """How much later than its timeout a reply may arrive before it counts as missing."""
@@ -39,14 +37,14 @@ class Pause:
 class Ask:
     """An effect: send a request to a node, and wait for the reply.
 
-    `timeout_us`: disconnect after this time.
+    `give_up_us`: disconnect after this time.
     """
 
     host: Host
     what: Command | str
     key: str | None = None
     timeout_ms: int = 3_000
-    timeout_us: int | None = None
+    give_up_us: int | None = None
 
 
 T = TypeVar("T")
@@ -107,14 +105,38 @@ class Task:
         if not ask.host.ask(call):
             world.after(1 * MS, on_done, None, lane=self._lane)
             return
-        if ask.timeout_us is not None:
+        if ask.give_up_us is not None:
 
             def abandon() -> None:
                 if not is_done:
                     ask.host.abandon(call)
                     on_done(None)
 
-            world.after(ask.timeout_us, abandon, lane=self._lane)
+            world.after(ask.give_up_us, abandon, lane=self._lane)
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The behaviour of clients.
+
+    Attributes:
+        name: of the module.
+        checker: creates the checker of a run.
+        turn: runs an operation with a session, and its further steps. The client itself pauses
+            between operations.
+        live: runs a client without a session, or with several ones. It must return soon after
+            `client.is_stopped`, and is then called again. By default, a client opens a session and
+            runs several turns.
+    """
+
+    name: str
+    checker: Callable[[Complain], Checker]
+    turn: Callable[[Client, Session], Part] | None = None
+    live: Callable[[Client], Script] | None = None
+
+    def __post_init__(self) -> None:
+        if self.turn is None and self.live is None:
+            raise ValueError(f"clients of {self.name} have nothing to do")
 
 
 class Client:
@@ -154,7 +176,7 @@ class Client:
         self._keys += 1
         return f"{self.name}-{self._keys}"
 
-    def call(self, command: Command, *, timeout_us: int | None = None) -> Part:
+    def call(self, command: Command, *, give_up_us: int | None = None) -> Part:
         """Send a request until there is an outcome, with one key, perhaps to several nodes.
 
         Returns:
@@ -164,7 +186,7 @@ class Client:
         key = self._key() if rng.random() < self.world.plan.key_share else None
         timeout_ms = rng.choice((300, 1_000, 3_000))
         for attempt in range(30):
-            reply = yield Ask(self.host(), command, key, timeout_ms, timeout_us)
+            reply = yield Ask(self.host(), command, key, timeout_ms, give_up_us)
             if isinstance(reply, RequestAnswered):
                 return reply.outcome
             if self.is_stopped:
@@ -173,7 +195,7 @@ class Client:
                 error: CoterieError = reply.error
                 if not error.definite and key is None:
                     return None  # Without a key, a repeat could be executed twice.
-            elif key is None or timeout_us is not None:
+            elif key is None or give_up_us is not None:
                 return None
             # The request was refused, or its outcome is unknown. Another node may respond.
             if rng.random() < 0.6:
@@ -279,9 +301,10 @@ class Session:
                 else:
                     sessions = [self.id, "0-none"]
                     several = client.sdk._send_keepalives(sessions, within_ms, client.sdk._policy)
-                    renewed = (yield from driven(several))[self.id]
-                    if isinstance(renewed, Refused):
-                        raise renewed
+                    result = (yield from driven(several))[self.id]
+                    if isinstance(result, Refused):
+                        raise result
+                    renewed = result
             except Refused:
                 self.is_over = True
             except CoterieError:

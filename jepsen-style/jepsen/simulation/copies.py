@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import random
+from typing import Protocol
 
+from coterie.peers.admission import Admission
 from coterie.storage.identity import IdentityMismatch
 from coterie.wire import frames
 from coterie.wire.frames import Append, AppendResponse, RaftMessage
+from jepsen.simulation.disk import SimDisk
+from jepsen.simulation.invariants import Replica
 
-if TYPE_CHECKING:
-    from jepsen.simulation.world import Host
+
+class Peer(Protocol):
+    """The process of a node, as far as it is needed here."""
+
+    name: str
+    boot: int
+    identity: str
+    replica: Replica | None
+    admission: Admission | None
 
 
 class OldCopy:
@@ -19,17 +30,15 @@ class OldCopy:
         is_in_use: the node has this copy instead of its disk.
     """
 
-    def __init__(self, host: Host) -> None:
-        assert host.replica is not None
-        self.disk = host.disk.copy(host.world.rng_for(f"copy {host.identity} {host.world.now_us}"))
+    def __init__(self, disk: SimDisk, replica: Replica, rng: random.Random) -> None:
+        self.disk = disk.copy(rng)
         self.disk.crash(power=False)
         self.is_in_use = False
-        self._world = host.world
-        self._term, self._last = host.replica.term, host.replica.log[-1][1]
+        self._term, self._last = replica.term, replica.log[-1][1]
         # The processes that have received more than the copy has, as (name, number of the start).
         self._witnesses: set[tuple[str, int]] = set()
 
-    def witnessed(self, receiver: Host, frame: bytes) -> None:
+    def witnessed(self, receiver: Peer, frame: bytes) -> None:
         """Note that a node has processed a frame of the original disk."""
         message, replica = frames.decode(frame), receiver.replica
         if replica is None or receiver.admission is None or not isinstance(message, RaftMessage):
@@ -43,27 +52,21 @@ class OldCopy:
         if is_more and receiver.admission.identity.knows_starts:
             self._witnesses.add((receiver.name, receiver.boot))
 
-    def met(self, host: Host, other: Host, *, has_dialled: bool) -> None:
-        """Check after a handshake that the copy stops for good if the other node is a witness."""
+    def has_escaped(self, host: Peer, other: Peer, *, has_dialled: bool) -> bool:
+        """Return whether the copy continues after a handshake with a witness, which must stop it."""
         if (other.name, other.boot) not in self._witnesses:
-            return
+            return False
         if host.admission is None or other.admission is None or other.admission.members is None:
-            return
+            return False
         members = other.admission.members
         # A node that dials expects the present folder of a member.
-        known = [*members.nodes.values(), *(members.former if has_dialled else ())]
-        if all(one.identity != host.identity for one in known):
-            return
+        known = {one.identity for one in members.nodes.values()}
+        if has_dialled:
+            known |= {one.identity for one in members.former}
+        if host.identity not in known:
+            return False
         try:
             host.admission.identity.check_not_a_copy()
         except IdentityMismatch:
-            return
-        self._world.complain(
-            "an old copy is refused", f"{host.name} goes on after it met {other.name}"
-        )
-
-    def sends(self, frame: bytes) -> None:
-        """Note a frame of the copy. If it takes part in Raft, no guarantee holds any more."""
-        if isinstance(frames.decode(frame), RaftMessage) and not self._world.is_doomed:
-            self._world.is_doomed = True
-            self._world.count("copies that no reachable node could detect")
+            return False
+        return True

@@ -145,7 +145,7 @@ class Program:
         async with self.client.session(ttl=self.rng.choice(TTLS_S), name=self.name) as session:
             yield session
 
-    async def work(self, handle: Held, targets: dict[str, int], units: int = LIMIT) -> None:
+    async def work(self, handle: Held, targets: dict[str, int], units: float = LIMIT) -> None:
         """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
         session = getattr(handle, "session", None)
         uses = [
@@ -257,7 +257,9 @@ class Program:
         session, kind, name, part, token = rng.choice(grants)
         how = rng.choice(("revoke", "revoke", "force", "release"))
         verb = "release" if how == "release" else "revoke"
-        body = {"session": session} if how == "release" else {"force": how == "force"}
+        body: dict[str, object] = (
+            {"session": session} if how == "release" else {"force": how == "force"}
+        )
         if how == "revoke":
             body["wait"] = rng.choice((0, 1))
         target = session if rng.random() < 0.2 else token

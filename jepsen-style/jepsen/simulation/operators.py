@@ -20,7 +20,6 @@ from coterie.storage.backups import BackupInfo, write_backup
 from coterie.wire import snapshot
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Members
-from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.faults import Fault, Nemesis, down_us, victim
 from jepsen.simulation.invariants import Violation
 from jepsen.simulation.network import MS, SECOND
@@ -284,7 +283,7 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
     if host is None or host.replica is None:
         return
     world.disks_at_risk += 1
-    host.copy = world.copies[host.identity] = OldCopy(host)
+    world.copies[host.identity] = host.take_copy()
     world.log(host.name, "has its disk copied")
     yield rng.randrange(SECOND, 3 * SECOND)
     host.kill(power=False)

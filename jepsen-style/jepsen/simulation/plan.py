@@ -11,7 +11,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from jepsen.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
-from jepsen.simulation.workloads import HANDLES
+
+HANDLES = "handles"
+"""The programs of `jepsen.simulation.handles`, which run instead of the clients of the workloads."""
 
 APPEND_ANSWER_TAG, VOTE_REQUEST_TAG, VOTE_ANSWER_TAG = 3, 5, 6
 
@@ -90,7 +92,7 @@ class Plan:
         laws: names of the liveness checks in laws.py that apply.
         drift: clocks run at 1 ± this.
         workload: name of the module in workloads/.
-        versions: nodes start with an earlier version, and are upgraded to `tests.next_version` and back.
+        versions: nodes start with an earlier version, and are upgraded to `jepsen.simulation.next_version` and back.
         slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
             ends in one step, so only the rules for all workloads are checked.
     """

@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import math
 import socket
+from collections import deque
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -48,7 +49,7 @@ def deterministic(world: World) -> Iterator[None]:
     def numbered(self: Any) -> int:
         if not hasattr(self, "_hash"):
             self._hash = next(numbers)
-        return self._hash
+        return int(self._hash)
 
     with contextlib.ExitStack() as stack:
         for target, value in {
@@ -65,6 +66,11 @@ def deterministic(world: World) -> Iterator[None]:
 
 class Process(asyncio.BaseEventLoop):
     """An event loop that runs as an event of the world whenever it has work."""
+
+    # Internals of the base class.
+    _run_once: Callable[[], None]
+    _ready: deque[asyncio.Handle]
+    _scheduled: list[asyncio.TimerHandle]
 
     def __init__(self, world: World, name: str, clock: Clock) -> None:
         super().__init__()
@@ -87,7 +93,7 @@ class Process(asyncio.BaseEventLoop):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return _Task(coro, loop=self, **options)
 
-    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         if asyncio._get_running_loop() is not self:
             self._wake(self.world.now_us)
         return super().call_soon(callback, *args, context=context)
@@ -169,7 +175,7 @@ class Server(Process):
 
     def _resume(self) -> None:
         if self.is_up:
-            self._host.post("do", lambda _: self.is_ending or self._run())
+            self._host.post("do", lambda _: None if self.is_ending else self._run())
 
 
 class _CheckedNode:

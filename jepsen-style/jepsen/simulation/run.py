@@ -23,15 +23,14 @@ from coterie.storage.identity import Identity
 from coterie.storage.snapshots import InlineDumper
 from coterie.wire import snapshot
 from jepsen.simulation import faults, handles, operators, workloads
-from jepsen.simulation.clients import Client, Probe
+from jepsen.simulation.clients import Client, Probe, Workload
 from jepsen.simulation.invariants import Entry, Violation
 from jepsen.simulation.laws import LATE_SESSION_MS, LAWS
 from jepsen.simulation.network import MS, SECOND, TCP
+from jepsen.simulation.next_version import next_version
 from jepsen.simulation.plan import Plan
 from jepsen.simulation.trace import Trace
-from jepsen.simulation.workloads.base import Workload
 from jepsen.simulation.world import Host, Result, World
-from tests.next_version import next_version
 
 CALM = replace(TCP, name="calm", slow=0.0)
 

@@ -33,8 +33,8 @@ from coterie.machine.kernel.waits import Parked as StandingRequest
 from coterie.machine.machine import Machine
 from coterie.wire import batch as wire_batch
 from coterie.wire import commands
+from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome, Parked
 from jepsen.simulation.invariants import Violation
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, NewOutcome, Parked
 
 _REGULAR = b"\x00"
 
@@ -330,8 +330,8 @@ class Timeline:
 
     def _close_by_force(self, queued: list[Parked], fresh: list[NewOutcome]) -> set[str]:
         """End and return the sessions that were revoked by force."""
-        revoking = [*queued, *(one for one in fresh if type(one.outcome) is RevokeStatus)]
-        commands = (one.command for one in revoking)
+        commands = [one.command for one in queued]
+        commands += [one.command for one in fresh if type(one.outcome) is RevokeStatus]
         forced = {one.session for one in commands if isinstance(one, RevokeSession) and one.force}
         return {session for session in forced if self._leases.pop(session, None) is not None}
 

@@ -29,6 +29,7 @@ from coterie.storage.disk import DiskFailed
 from coterie.storage.identity import IdentityMismatch
 from coterie.wire import frames
 from coterie.wire.members import Members, decode_members
+from jepsen.simulation.checker import Checker, Complain
 from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.disk import SimDisk, Stopped
 from jepsen.simulation.invariants import RaftInvariants, Replica, Violation
@@ -36,7 +37,6 @@ from jepsen.simulation.network import MS, REDIAL_US, SECOND, Connection, Network
 from jepsen.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
 from jepsen.simulation.timeline import Timeline
 from jepsen.simulation.trace import Trace
-from jepsen.simulation.workloads.base import Checker, Complain
 
 SPIN_ROUNDS_MAX = 2_000
 CLOCK_READS_MAX = 10_000
@@ -173,8 +173,14 @@ class Host:
     def send(self, peer: str, frame: bytes) -> None:
         """Send a message."""
         world = self.world
-        if self.copy is not None and self.copy.is_in_use:
-            self.copy.sends(frame)
+        if (
+            self.is_copy
+            and not self.world.is_doomed
+            and isinstance(frames.decode(frame), frames.RaftMessage)
+        ):
+            # If an old copy takes part in Raft, no guarantee holds any more.
+            self.world.is_doomed = True
+            self.world.count("copies that no reachable node could detect")
         elif frame[1] in (VOTE_ANSWER_TAG, VOTE_REQUEST_TAG) and not self.is_apart:
             self._note_vote(peer, frame)
         world.network.send(self.name, peer, frame, world.now_us + self._cost_us)
@@ -333,6 +339,13 @@ class Host:
         self.world.raft.wiped(self.name)
         self.world.forget_terms(self.name)
         self.world.log(self.name, "has an empty disk")
+
+    def take_copy(self) -> OldCopy:
+        """Copy the disk of the running node."""
+        assert self.replica is not None
+        rng = self.world.rng_for(f"copy {self.identity} {self.world.now_us}")
+        self.copy = OldCopy(self.disk, self.replica, rng)
+        return self.copy
 
     def set_back(self) -> None:
         """Give a node that is down the copy of its disk. It no longer counts as this node."""
@@ -888,8 +901,10 @@ class World:
                 continue
             dialler, listener = self.shake_hands(here, here.admission, there, target)
             for one, other in ((here, there), (there, here)):
-                if one.copy is not None and one.is_copy and there.name == target:
-                    one.copy.met(one, other, has_dialled=one is here)
+                copy = one.copy if one.is_copy and there.name == target else None
+                if copy is not None and copy.has_escaped(one, other, has_dialled=one is here):
+                    detail = f"{one.name} goes on after it met {other.name}"
+                    self.complain("an old copy is refused", detail)
             if dialler.session is not None and listener.session is not None:
                 if len({here.admission.cluster_id, there.admission.cluster_id} - {""}) > 1:
                     self.complain("one cluster", f"{source} and {target} connect two clusters")

@@ -170,7 +170,7 @@ class Handler:
         self._seen = {
             "node": self._name,
             "leader": None if leader is None else self._names.get(leader.id),
-            "role": _ROLES[store._SyncObj__raftState],
+            "role": _ROLES[store.getStatus()["state"]],
             "term": store.raftCurrentTerm,
             "commit": store.raftCommitIndex,
             "applied": store.raftLastApplied,

@@ -10,13 +10,13 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, ClassVar, Final
 
 from jepsen import models
+from jepsen.arena import Arena
 from jepsen.checkers.locks import MutualExclusion
 from jepsen.clients import Ask, Client, Links, Reply
 from jepsen.history import Line, Operation, Type, operations
 from jepsen.linearizable import Model, judge, lines_of
 from jepsen.stock.serve import HOLD_S
 from jepsen.verdicts import Checker, Verdict, accept, reject, undecided
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import SETTLE_S, Workload
 
 KEYS: Final = ("a", "b", "c")

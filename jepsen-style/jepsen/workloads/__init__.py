@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from jepsen.workloads.arena import Arena
+from jepsen.arena import Arena
 from jepsen.workloads.base import Workload
 from jepsen.workloads.exactly_once import ExactlyOnce
 from jepsen.workloads.fenced import Fenced, Unfenced

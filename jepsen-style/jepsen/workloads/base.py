@@ -10,11 +10,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.clients import Ask, Client, Links, Reply
 from jepsen.history import Type
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 
 SETTLE_S: Final = 30.0
 """Time limit for repeating an operation after the end of all faults; by then it must succeed."""

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.exactly_once import ExactlyOnce as ExactlyOnceChecker
@@ -18,7 +19,6 @@ from jepsen.checkers.locks import Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload
 from jepsen.workloads.jobs import list_jobs
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.fenced_store import FencedStore, UnfencedStore
 from jepsen.checkers.locks import MutualExclusion, Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, KeptSession, Workload, wait_unless_stopped
 
 TTL_MS: Final = 800

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.locks import Tokens
 from jepsen.checkers.order import Turns
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload
 
 TIMES_MS: Final[dict[str, Any]] = {

@@ -11,6 +11,7 @@ from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import quote
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.jobs import Jobs as JobsChecker
@@ -19,7 +20,6 @@ from jepsen.checkers.locks import Tokens
 from jepsen.checkers.sessions import Sessions
 from jepsen.clients import Ask, Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTRS_MS: Final = (1_000, 1_500, 3_000)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.clients import Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import ReplyFilter, Workload
 
 SLOWER: Final = 3.0

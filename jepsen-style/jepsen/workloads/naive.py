@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.uses import OneHolder
 from jepsen.clients import Client, Links, Reply
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload, wait_unless_stopped
 
 TTL_MS: Final = 1_000

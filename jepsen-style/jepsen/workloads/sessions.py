@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.locks import MutualExclusion
 from jepsen.checkers.sessions import Sessions as SessionsChecker
 from jepsen.checkers.streams import Streams
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, Workload, together, wait_unless_stopped
 from jepsen.workloads.watching import Stream
 

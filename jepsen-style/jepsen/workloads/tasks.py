@@ -9,6 +9,7 @@ import itertools
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.locks import Tokens
@@ -16,7 +17,6 @@ from jepsen.checkers.sessions import Sessions
 from jepsen.checkers.tasks import Tasks as TasksChecker
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTLS_MS: Final = (1_500, 3_000)

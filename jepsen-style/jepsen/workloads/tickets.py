@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.locks import Tokens
@@ -17,7 +18,6 @@ from jepsen.checkers.sessions import Sessions
 from jepsen.checkers.tickets import Claims
 from jepsen.clients import Client, Links
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 ISSUER_TTL_MS: Final = 4_000

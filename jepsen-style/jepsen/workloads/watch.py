@@ -10,6 +10,7 @@ from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Final
 from urllib.parse import quote
 
+from jepsen.arena import Arena
 from jepsen.calls import call
 from jepsen.checkers.locks import MutualExclusion
 from jepsen.checkers.sessions import Sessions
@@ -17,7 +18,6 @@ from jepsen.checkers.streams import Streams
 from jepsen.clients import Ask, Client, Links
 from jepsen.history import Type
 from jepsen.verdicts import Checker
-from jepsen.workloads.arena import Arena
 from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload, together
 from jepsen.workloads.watching import WATCHER, Stream
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from coterie.testing import VirtualCluster
-from jepsen.tools.go_programs import _go
+from jepsen.tools.go_programs import find_go
 from tests.integration.recipes.programs import RECIPES
 
 
@@ -19,7 +19,7 @@ from tests.integration.recipes.programs import RECIPES
 def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path: Path) -> None:
     """The version of the generator is pinned in go.mod."""
     folder = shutil.copytree(RECIPES / "go", tmp_path / "go")
-    go, environment = _go(tmp_path)
+    go, environment = find_go(tmp_path)
     # An older Go downloads the version that the generator needs.
     environment["GOTOOLCHAIN"] = "auto"
 

@@ -46,21 +46,21 @@ import pkgutil
 import random
 from collections.abc import Sequence
 
-from jepsen.simulation.workloads.base import Checker, Workload
+from jepsen.simulation.checker import Checker
+from jepsen.simulation.clients import Workload
+from jepsen.simulation.plan import HANDLES
 
 __all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "draw", "find", "names"]
 
 DEFAULT = "locks"
 MIXED = "mixed"
-HANDLES = "handles"
-"""The programs of `jepsen.simulation.handles`, which run instead of the clients of this package."""
 
 _LOCKS_SHARE, _MIXED_SHARE, _HANDLES_SHARE = 0.4, 0.25, 0.2
 
 
 def names() -> list[str]:
     """Return the names of all workloads, sorted."""
-    return sorted(module.name for module in pkgutil.iter_modules(__path__) if module.name != "base")
+    return sorted(module.name for module in pkgutil.iter_modules(__path__))
 
 
 def find(text: str) -> list[Workload]:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from coterie.api.barriers import BarrierEntered, BarrierLeft, EnterBarrier, LeaveBarrier
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 # Each has one size: sessions must agree on it.
 BARRIERS = {"sim-pair": 2, "sim-trio": 3}
@@ -75,8 +75,8 @@ def turn(client: Client, session: Session) -> Part:
     rng = client.rng
     name, size = rng.choice(list(BARRIERS.items()))
     command = EnterBarrier(session.id, name, size, rng.choice((0, 300, 2_000, 5_000)))
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     session.note(outcome)
     if not isinstance(outcome, BarrierEntered):
         return

@@ -10,9 +10,9 @@ from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased, ReleaseLock
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 PAIRS = (("sim-left-1", "sim-right-1"), ("sim-left-2", "sim-right-2"))
 OTHERS = ("sim-lone-1", "sim-lone-2")

@@ -26,10 +26,9 @@ from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Script, Task
+from jepsen.simulation.checker import Checker, Complain, Entry, views_of
+from jepsen.simulation.clients import Client, Part, Pause, Script, Task, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
-from tests.machine.drive import listed
 
 ACCEPT_MS, DONE_MS, UNUSED_MS = 400, 900, 1_500
 FIFOS = {
@@ -89,7 +88,7 @@ class FifoChecker(Checker):
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other queues."""
         known = sorted(name for name in self._lines)
-        held = [info.fifo for info in listed(machine.fifos, machine.now_ms)]
+        held = [info.fifo for info in views_of(machine.fifos, machine.now_ms)]
         if known != held:
             self.complain("turns", f"fifos: found {held}; expected {known}")
 
@@ -201,9 +200,9 @@ def _wait(client: Client, name: str, ticket: str) -> Part:
     rng = client.rng
     for _ in range(rng.randrange(3, 25)):
         wait_ms = rng.choice((0, 100, 500, 2_000))
-        timeout_us = rng.randrange(1 * MS, 600 * MS) if rng.random() < 0.3 else None
+        give_up_us = rng.randrange(1 * MS, 600 * MS) if rng.random() < 0.3 else None
         command = AwaitTurn(name, ticket, wait_ms)
-        outcome = yield from client.call(command, timeout_us=timeout_us)
+        outcome = yield from client.call(command, give_up_us=give_up_us)
         if isinstance(outcome, TurnAccepted | TurnNotFound | TurnDropped | FifoNotFound):
             return outcome
         if client.is_stopped:

@@ -21,6 +21,7 @@ from coterie.api.jobs import (
     JobKicked,
     JobMoved,
     JobPut,
+    JobState,
     KeepTubes,
     KickJob,
     KickTube,
@@ -43,12 +44,12 @@ from coterie.api.jobs import (
 from coterie.api.limits import JOB_DATE_MARGIN_MS
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Script, Session
+from jepsen.simulation.checker import Checker, Complain, Entry, views_of
+from jepsen.simulation.clients import Client, Part, Pause, Script, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
-from tests.machine.drive import listed
 
 TUBES = ("letters", "pictures")
+_PURGED_STATES: tuple[JobState | None, ...] = (None, "ready", "reserved", "buried")
 DEAD = "undeliverable"
 
 
@@ -287,7 +288,7 @@ class JobChecker(Checker):
                 or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
             ):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
-        for tube in listed(views, machine.now_ms):
+        for tube in views_of(views, machine.now_ms):
             if tube.waiting and tube.ready and not tube.resumes_in_ms:
                 self.complain("no stuck waiter", f"{tube}")
 
@@ -351,7 +352,7 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
     elif draw < 0.975:
         yield from client.call(KickTube(rng.choice(TUBES), rng.choice((1, 3, 100))))
     elif draw < 0.98:
-        state = rng.choice((None, "ready", "reserved", "buried"))
+        state = rng.choice(_PURGED_STATES)
         yield from client.call(PurgeTube(rng.choice((*TUBES, DEAD)), state))
     elif draw < 0.99 or session is None:
         yield from client.call(PauseTube(rng.choice(TUBES), rng.choice((0, 100, 400))))
@@ -384,11 +385,11 @@ def _work(client: Client, session: Session | None) -> Part:
     rng = client.rng
     tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD)))
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_000)
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     session_id = None if session is None or rng.random() < 0.2 else session.id
     hold_ms = 300 if rng.random() < 0.1 else None
     command = ReserveJobs(tubes, session_id, rng.choice((1, 1, 1, 3)), wait_ms, hold_ms)
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     if session is not None:
         session.note(outcome)
     if not isinstance(outcome, Reserved):

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from coterie.api.locks import AcquireLock, LockGranted, LockReleased, ReleaseLock
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
 
 LOCKS = ("orders", "mail", "cron")
 
@@ -106,7 +106,7 @@ def turn(client: Client, session: Session) -> Part:
     """Request a lock, perhaps wait, hold it for a while, and release or forget it."""
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_500)
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     command = AcquireLock(
         session.id,
         rng.choice(LOCKS),
@@ -116,7 +116,7 @@ def turn(client: Client, session: Session) -> Part:
         # Refused until an upgrade is finished.
         note=rng.choice((None, None, None, "deploy 812")),
     )
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     session.note(outcome)
     if not isinstance(outcome, LockGranted):
         return

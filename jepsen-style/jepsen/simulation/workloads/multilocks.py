@@ -19,9 +19,9 @@ from coterie.api.locks import (
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 LOCKS = ("sim-east", "sim-north", "sim-south", "sim-west")
 
@@ -161,7 +161,7 @@ def turn(client: Client, session: Session) -> Part:
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_500)
     priority = rng.choice((0, 0, 0, 5))
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     names = rng.sample(LOCKS, rng.choice((1, 2, 2, 3)))
     command: AcquireLock | AcquireLocks
     if rng.random() < 0.25:
@@ -170,7 +170,7 @@ def turn(client: Client, session: Session) -> Part:
         command = AcquireLocks(
             session.id, tuple((name, False) for name in names), priority, wait_ms
         )
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     session.note(outcome)
     given = _given(outcome)
     if not given:

@@ -12,10 +12,9 @@ from coterie.api.rooms import DeleteRoom, JoinRoom, RoomDeleted, RoomJoined, Roo
 from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Pause, Script
+from jepsen.simulation.checker import Checker, Complain, Entry, views_of
+from jepsen.simulation.clients import Client, Pause, Script, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Workload
-from tests.machine.drive import listed
 
 ROOMS = ("launch", "sale")
 SIZES, INTERVALS_MS, ACTIVE = (1, 3), (300, 700), (1, 2)
@@ -126,7 +125,7 @@ class RoomChecker(Checker):
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other rooms."""
-        held = [info.room for info in listed(machine.rooms, machine.now_ms)]
+        held = [info.room for info in views_of(machine.rooms, machine.now_ms)]
         if held != sorted(self._rooms):
             self.complain("places", f"rooms: found {held}; expected {sorted(self._rooms)}")
 

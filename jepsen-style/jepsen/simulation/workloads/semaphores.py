@@ -19,9 +19,9 @@ from coterie.api.semaphores import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 SEMAPHORES = ("sim-dock", "sim-pier")
 
@@ -155,8 +155,8 @@ def turn(client: Client, session: Session) -> Part:
         priority=rng.choice((0, 0, 0, 5)),
         wait_ms=0 if rng.random() < 0.3 else rng.randrange(50, 2_500),
     )
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     session.note(outcome)
     if isinstance(outcome, SemaphoreNotFound):
         yield from client.call(SetSemaphore(name, rng.choice((1, 3, 4))))

@@ -40,9 +40,9 @@ from coterie.api.tasks import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, NewOutcome, Workload
 
 MAIL, CRON = "tasks/mail", "tasks/cron"
 IDS = tuple(f"m{number}" for number in range(10))
@@ -459,11 +459,11 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     """Request tasks, take some time, and finish, release or forget them."""
     rng = client.rng
     wait_ms = 0 if rng.random() < 0.4 else rng.randrange(50, 2_500)
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
     limit = rng.choice((None, None, 1, 3))
     only = rng.choice((None, None, ("tick",), ("tock", "tack"))) if pool == CRON else None
     command = Work(session.id, pool, limit, wait_ms, only, rng.random() < 0.5)
-    worked = yield from client.call(command, timeout_us=timeout_us)
+    worked = yield from client.call(command, give_up_us=give_up_us)
     session.note(worked)
     if isinstance(worked, Worked) and worked.given_back and command.confirm:
         # The worker stops, and reports it.

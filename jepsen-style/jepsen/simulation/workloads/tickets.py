@@ -18,9 +18,9 @@ from coterie.api.tickets import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.clients import Client, Part, Pause, Session
+from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
-from jepsen.simulation.workloads.base import Checker, Complain, Entry, Waiter, Waiters, Workload
 
 RESOURCES = ("sim-lab", "sim-seats")
 TICKETS = ("a", "b", "c")
@@ -203,8 +203,8 @@ def turn(client: Client, session: Session) -> Part:
         ticket=ticket if rng.random() < 0.3 else None,
         another=rng.random() < 0.2,
     )
-    timeout_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
-    outcome = yield from client.call(command, timeout_us=timeout_us)
+    give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
+    outcome = yield from client.call(command, give_up_us=give_up_us)
     session.note(outcome)
     if not isinstance(outcome, TicketClaimed):
         return

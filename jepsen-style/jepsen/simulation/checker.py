@@ -1,4 +1,4 @@
-"""The base classes of workloads: clients, and checkers that check the committed log.
+"""The base of the checkers of workloads.
 
 A checker receives only the committed log, so unit tests can pass it an invalid history.
 """
@@ -7,16 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 from coterie.api import limits
 from coterie.api.schema.base import Command, Outcome, Queued
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-
-if TYPE_CHECKING:
-    from jepsen.simulation.clients import Client, Part, Script, Session
 
 Complain = Callable[[str, str], None]
 """Called with the name of a violated rule, and details."""
@@ -197,25 +194,6 @@ def _still_waiting(waiter: Waiter, entry: Entry) -> set[RequestId]:
     return {one for one in waiter.requests if isinstance(entry.machine.answer(one), Queued)}
 
 
-@dataclass(frozen=True, slots=True)
-class Workload:
-    """The behaviour of clients.
-
-    Attributes:
-        name: of the module.
-        checker: creates the checker of a run.
-        turn: runs an operation with a session, and its further steps. The client itself pauses
-            between operations.
-        live: runs a client without a session, or with several ones. It must return soon after
-            `client.is_stopped`, and is then called again. By default, a client opens a session and
-            runs several turns.
-    """
-
-    name: str
-    checker: Callable[[Complain], Checker]
-    turn: Callable[[Client, Session], Part] | None = None
-    live: Callable[[Client], Script] | None = None
-
-    def __post_init__(self) -> None:
-        if self.turn is None and self.live is None:
-            raise ValueError(f"clients of {self.name} have nothing to do")
+def views_of(objects: Any, now_ms: int) -> list[Any]:
+    """Return the views of all objects of a primitive, by name."""
+    return [objects.view(name, now_ms) for name in objects.names]

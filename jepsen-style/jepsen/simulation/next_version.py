@@ -42,12 +42,13 @@ def next_version() -> Iterator[None]:
     with ExitStack() as stack:
         for target, name, value in CHANGES:
             stack.enter_context(mock.patch.object(target, name, value))
-        stack.callback(_forget)
-        _forget()
+        stack.callback(_clear_caches)
+        _clear_caches()
         yield
-    _forget()
+    _clear_caches()
 
 
-def _forget() -> None:
-    for cached in (levels._changes, levels._is_changed, levels.size_at, commands.at):
-        cached.cache_clear()
+def _clear_caches() -> None:
+    for value in (*vars(levels).values(), *vars(commands).values()):
+        if hasattr(value, "cache_clear"):
+            value.cache_clear()
