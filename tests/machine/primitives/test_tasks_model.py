@@ -161,34 +161,257 @@ class MPool:
     limits: dict[str, int | None] = field(default_factory=dict)
 
 
+@dataclass
+class Clock:
+    """The position and the times of the last entry, and the last token."""
+
+    index: int = 0
+    time_ms: int = 0
+    wall_ms: int = 0
+    token: int = 0
+
+    def next_token(self) -> int:
+        self.token = max(self.token + 1, self.index)
+        return self.token
+
+
+class Runs:
+    """The runs of all tasks, and the runs of removed tasks that workers still have to stop."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.clock = clock
+        self.all: list[MRun] = []
+        self.stops: list[tuple[str, str, str, int]] = []  # pool, task, session, token
+
+    def state(self, run: MRun) -> str:
+        if run.session is not None:
+            return "held"
+        if run.retry is not None:
+            return "delayed"
+        if run.given_up:
+            return "failed"
+        is_blocked = any(stop[:2] == (run.task.pool, run.task.id) for stop in self.stops)
+        return "blocked" if run.withheld or is_blocked else "free"
+
+    def is_free(self, run: MRun) -> bool:
+        return self.state(run) == "free"
+
+    def of_task(self, task: MTask) -> list[MRun]:
+        return [run for run in self.all if run.task is task]
+
+    def in_pool(self, pool: str) -> list[MRun]:
+        return [run for run in self.all if run.task.pool == pool]
+
+    def held(self, pool: str, session: str) -> list[MRun]:
+        """Return them in order of grant."""
+        found = [run for run in self.in_pool(pool) if run.session == session]
+        return sorted(found, key=lambda run: run.token)
+
+    def release(self, run: MRun) -> None:
+        run.session, run.token, run.since_ms = None, 0, 0
+        run.withheld = run.task.paused
+        if run.task.renewed:
+            run.attempts = run.failures = 0
+
+    def fail(self, run: MRun, error: Failure, session: str, final: bool) -> None:
+        run.task.last_error = LastError(
+            error.type, error.message, error.worker or session, self.clock.wall_ms
+        )
+        if not run.task.renewed:
+            run.failures += 1
+            run.given_up = final or 0 < run.task.max_failures <= run.failures
+
+    def retry(self, runs: list[MRun], by_hand: bool = False) -> bool:
+        for run in runs:
+            if run.given_up:
+                run.attempts = run.failures = 0
+            run.retry, run.given_up = None, False
+            run.withheld = run.task.paused and not by_hand
+        return bool(runs)
+
+    def withhold(self, task: MTask) -> None:
+        for run in self.of_task(task):
+            run.withheld = run.withheld or self.state(run) in {"free", "blocked"}
+
+
+class Tasks:
+    """The tasks of all pools, and their schedules."""
+
+    def __init__(self, clock: Clock, runs: Runs) -> None:
+        self.clock = clock
+        self.runs = runs
+        self.all: list[MTask] = []
+
+    def find(self, pool: str, id: str) -> MTask | None:
+        return next((t for t in self.all if (t.pool, t.id) == (pool, id)), None)
+
+    def stopped(self, stops: list[tuple[str, str, str, int]]) -> None:
+        """Note that these sessions have stopped their tasks."""
+        for stop in stops:
+            self.runs.stops.remove(stop)
+            task = self.find(*stop[:2])
+            if task is not None and not any(other[:2] == stop[:2] for other in self.runs.stops):
+                for run in self.runs.of_task(task):
+                    run.withheld = run.withheld or task.paused
+
+    def request_slot(self, task: MTask) -> None:
+        task.revision, task.wants, task.slot_ms = self.clock.next_token(), True, None
+        task.seen_ms = self.clock.wall_ms
+
+    def on_slot(self, task: MTask) -> None:
+        assert task.schedule is not None
+        assert task.slot_ms is not None
+        task.after_ms = task.slot_ms
+        if task.slot_ms <= task.ran_ms <= self.clock.wall_ms:
+            task.after_ms = task.ran_ms
+        self.run_slot(task, task.slot_ms)
+        self.request_slot(task)
+
+    def run_slot(self, task: MTask, slot_ms: int | None) -> None:
+        """Run a slot, unless it is in the future, has run, or is too late."""
+        assert task.schedule is not None
+        if (
+            slot_ms is None
+            or slot_ms > self.clock.wall_ms
+            or slot_ms <= task.ran_ms <= self.clock.wall_ms
+        ):
+            return
+        if self.clock.wall_ms - task.due_ms > task.schedule.catchup_ms:
+            task.counts["m"] += 1
+        else:
+            task.ran_ms = slot_ms
+            self.fire(task, slot_ms)
+
+    def fire(self, task: MTask, slot_ms: int) -> str:
+        assert task.schedule is not None
+        self.runs.all = [run for run in self.runs.all if run.task is not task or not run.given_up]
+        runs = self.runs.of_task(task)
+        beside = task.schedule.overlap == ALLOW and len(runs) < limits.RUNS_PER_TASK_MAX
+        if not runs or beside:
+            task.counts["f"] += 1
+            self.runs.all.append(MRun(task, slot_ms))
+            return "started"
+        if task.schedule.overlap == BUFFER and task.buffered_ms is None:
+            task.buffered_ms = slot_ms
+            return "buffered"
+        task.counts["s"] += 1
+        return "skipped"
+
+    def follow_clock(self, task: MTask) -> None:
+        is_wrong = task.after_ms > self.clock.wall_ms + 60_000
+        task.after_ms = self.clock.wall_ms if is_wrong else max(task.after_ms, self.clock.wall_ms)
+
+    def set_schedule(self, task: MTask, schedule: Schedule, paused: bool) -> None:
+        task.schedule, task.paused = schedule, paused
+        come_ms = task.slot_ms
+        self.follow_clock(task)
+        self.request_slot(task)
+        task.wants = not paused
+        self.run_slot(task, come_ms)
+        if paused:
+            self.runs.withhold(task)
+        else:
+            self.resume(task)
+
+    def resume(self, task: MTask) -> None:
+        for run in self.runs.of_task(task):
+            run.withheld = False
+        if not self.runs.of_task(task):
+            self.ended(task)
+
+    def ended(self, task: MTask) -> None:
+        if task.buffered_ms is not None and not task.paused:
+            slot_ms, task.buffered_ms = task.buffered_ms, None
+            self.fire(task, slot_ms)
+
+    def pause(self, task: MTask, paused: bool) -> None:
+        if task.paused != paused:
+            task.paused = paused
+            come_ms, task.slot_ms, task.wants = task.slot_ms, None, False
+            if paused:
+                self.run_slot(task, come_ms)
+                self.runs.withhold(task)
+            else:
+                self.follow_clock(task)
+                self.request_slot(task)
+                self.resume(task)
+
+    def clear_schedule(self, task: MTask) -> None:
+        task.schedule = task.slot_ms = task.buffered_ms = None
+        task.wants = task.paused = False
+        task.after_ms = task.ran_ms = 0
+        for run in self.runs.of_task(task):
+            run.withheld = False
+        task.counts = dict.fromkeys(("f", "s", "m"), 0)
+
+    def update(self, task: MTask, new: NewTask) -> bool:
+        was = (task.data, task.data is None or task.is_text, task.schedule, task.max_failures)
+        is_new = was != (new.data, new.data is None or new.is_text, new.schedule, new.max_failures)
+        is_held = any(run.session is not None for run in self.runs.of_task(task))
+        has_new_data = was[:2] != (new.data, new.data is None or new.is_text)
+        task.renewed |= has_new_data and is_held
+        task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
+        idle = [run for run in self.runs.of_task(task) if run.session is None]
+        if has_new_data:
+            for run in idle:
+                run.attempts = run.failures = 0
+        again = [run for run in idle if run.given_up or (has_new_data and run.retry)]
+        is_new |= self.runs.retry(again)
+        if new.schedule is None:
+            if task.schedule is not None:
+                self.clear_schedule(task)
+                if not self.runs.of_task(task):
+                    self.runs.all.append(MRun(task, None))
+        elif task.schedule is None:
+            self.runs.all = [
+                r for r in self.runs.all if r.task is not task or r.session is not None
+            ]
+            self.set_schedule(task, new.schedule, bool(new.paused))
+        elif task.schedule != new.schedule:
+            paused = task.paused if new.paused is None else new.paused
+            self.set_schedule(task, new.schedule, paused)
+        elif new.paused is not None and new.paused != task.paused:
+            self.pause(task, new.paused)
+            return True
+        return is_new
+
+    def drop(self, task: MTask) -> None:
+        self.all.remove(task)
+        for run in self.runs.of_task(task):
+            if run.session is not None:
+                self.clock.next_token()
+                self.runs.stops.append((task.pool, task.id, run.session, run.token))
+        self.runs.all = [run for run in self.runs.all if run.task is not task]
+
+
 class Model:
-    """Has the interface of the state machine."""
+    """Sessions, pools and their waits. Has the interface of the state machine."""
 
     def __init__(self) -> None:
-        self.index = self.time_ms = self.wall_ms = self.token = self.order = 0
+        self.clock = Clock()
+        self.runs = Runs(self.clock)
+        self.tasks = Tasks(self.clock, self.runs)
+        self.order = 0
         self.sessions: list[NaiveSession] = []
         self.pools: list[MPool] = []
-        self.tasks: list[MTask] = []
-        self.runs: list[MRun] = []
         self.waits: list[MWait] = []
         self.returns = KeptPositionsModel()
-        self.stops: list[tuple[str, str, str, int]] = []  # pool, task, session, token
         self.outcomes: list[RequestOutcome] = []
         self.settled: set[RequestId] = set()
         self.freed: list[str] = []  # pools to check first
 
     def apply(self, index: int, batch: LogEntry) -> list[RequestOutcome]:
         """Apply an entry."""
-        self.index, self.outcomes = index, []
-        self.time_ms = max(self.time_ms, batch.now_ms)
-        self.wall_ms = batch.wall_ms
+        self.clock.index, self.outcomes = index, []
+        self.clock.time_ms = max(self.clock.time_ms, batch.now_ms)
+        self.clock.wall_ms = batch.wall_ms
         while due := [
-            *((s.ends_ms, 1, s.token) for s in self.sessions if s.ends_ms <= self.time_ms),
-            *((w.until_ms, 2, w.order) for w in self.waits if w.until_ms <= self.time_ms),
+            *((s.ends_ms, 1, s.token) for s in self.sessions if s.ends_ms <= self.clock.time_ms),
+            *((w.until_ms, 2, w.order) for w in self.waits if w.until_ms <= self.clock.time_ms),
             *(
                 (r.retry[0], 12, r.retry[1])
-                for r in self.runs
-                if r.retry and r.retry[0] <= self.time_ms
+                for r in self.runs.all
+                if r.retry and r.retry[0] <= self.clock.time_ms
             ),
         ]:
             _, kind, number = min(due)
@@ -196,7 +419,7 @@ class Model:
                 session = next(s for s in self.sessions if s.token == number)
                 self.hand_out(self.end(session, expired=True))
             elif kind == 12:
-                run = next(r for r in self.runs if r.retry and r.retry[1] == number)
+                run = next(r for r in self.runs.all if r.retry and r.retry[1] == number)
                 run.retry = None
                 run.withheld = run.task.paused
                 self.hand_out([run.task.pool])
@@ -207,18 +430,18 @@ class Model:
                 self.left(wait)
         while wrong := [
             (task.seen_ms, task.revision, task)
-            for task in self.tasks
-            if task.schedule and not task.paused and task.seen_ms > self.wall_ms + 60_000
+            for task in self.tasks.all
+            if task.schedule and not task.paused and task.seen_ms > self.clock.wall_ms + 60_000
         ]:
             task = max(wrong, key=lambda one: one[:2])[2]
-            task.after_ms = min(task.after_ms, self.wall_ms)
-            self.want(task)
+            task.after_ms = min(task.after_ms, self.clock.wall_ms)
+            self.tasks.request_slot(task)
         while slots := [
             (t.due_ms, t.revision, t)
-            for t in self.tasks
-            if t.slot_ms is not None and t.due_ms <= self.wall_ms
+            for t in self.tasks.all
+            if t.slot_ms is not None and t.due_ms <= self.clock.wall_ms
         ]:
-            self.slot(min(slots, key=lambda slot: slot[:2])[2])
+            self.tasks.on_slot(min(slots, key=lambda slot: slot[:2])[2])
             self.hand_out(list(POOLS))
         for group in batch.groups:
             for request in group.requests:
@@ -238,33 +461,6 @@ class Model:
     def pool(self, name: str) -> MPool | None:
         return next((p for p in self.pools if p.name == name), None)
 
-    def task(self, pool: str, id: str) -> MTask | None:
-        return next((t for t in self.tasks if (t.pool, t.id) == (pool, id)), None)
-
-    def state(self, run: MRun) -> str:
-        if run.session is not None:
-            return "held"
-        if run.retry is not None:
-            return "delayed"
-        if run.given_up:
-            return "failed"
-        is_blocked = any(stop[:2] == (run.task.pool, run.task.id) for stop in self.stops)
-        return "blocked" if run.withheld or is_blocked else "free"
-
-    def is_free(self, run: MRun) -> bool:
-        return self.state(run) == "free"
-
-    def runs_of(self, task: MTask) -> list[MRun]:
-        return [run for run in self.runs if run.task is task]
-
-    def open(self, pool: str) -> list[MRun]:
-        return [run for run in self.runs if run.task.pool == pool]
-
-    def held(self, pool: str, session: str) -> list[MRun]:
-        """Return them in order of grant."""
-        found = [run for run in self.open(pool) if run.session == session]
-        return sorted(found, key=lambda run: run.token)
-
     def can_do(self, pool: MPool, session: str, run: MRun) -> bool:
         only = pool.only.get(session)
         return only is None or run.task.id in only
@@ -274,8 +470,8 @@ class Model:
         pool = self.pool(name)
         assert pool is not None
         parts = Fraction(0)
-        for run in self.open(name):
-            if self.state(run) in {"free", "held"}:
+        for run in self.runs.in_pool(name):
+            if self.runs.state(run) in {"free", "held"}:
                 able = [s for _, s in pool.workers if session is None or self.can_do(pool, s, run)]
                 if session is None or session in able:
                     parts += Fraction(1, max(1, len(able)))
@@ -294,60 +490,35 @@ class Model:
 
     def session_size(self, session: str) -> int:
         count = sum(self.works(pool, session) for pool in self.pools)
-        count += sum(run.session == session for run in self.runs)
-        count += sum(stop[2] == session for stop in self.stops)
+        count += sum(run.session == session for run in self.runs.all)
+        count += sum(stop[2] == session for stop in self.runs.stops)
         return count + sum(session in self.entries(pool.name) for pool in self.pools)
 
     # Changes.
-
-    def next_token(self) -> int:
-        self.token = max(self.token + 1, self.index)
-        return self.token
 
     def resolve(self, wait: MWait, outcome: Outcome) -> None:
         self.waits.remove(wait)
         self.outcomes.append(RequestOutcome(wait.request, outcome))
         self.settled.add(wait.request)
 
-    def let_go(self, run: MRun) -> None:
-        run.session, run.token, run.since_ms = None, 0, 0
-        run.withheld = run.task.paused
-        if run.task.renewed:
-            run.attempts = run.failures = 0
-
-    def stopped(self, stops: list[tuple[str, str, str, int]]) -> None:
-        """Note that these sessions have stopped their tasks."""
-        for stop in stops:
-            self.stops.remove(stop)
-            task = self.task(*stop[:2])
-            if task is not None and not any(other[:2] == stop[:2] for other in self.stops):
-                for run in self.runs_of(task):
-                    run.withheld = run.withheld or task.paused
-
-    def fail(self, run: MRun, error: Failure, session: str, final: bool) -> None:
-        run.task.last_error = LastError(
-            error.type, error.message, error.worker or session, self.wall_ms
-        )
-        if not run.task.renewed:
-            run.failures += 1
-            run.given_up = final or 0 < run.task.max_failures <= run.failures
-
     def left(self, wait: MWait) -> None:
         """End a wait without a grant."""
         if all(w.arrival != wait.arrival for w in self.waits):
-            self.returns.left(wait.session, wait.pool, wait.arrival, wait.since_ms, self.time_ms)
+            self.returns.left(
+                wait.session, wait.pool, wait.arrival, wait.since_ms, self.clock.time_ms
+            )
 
     def end(self, session: NaiveSession, expired: bool = False) -> list[str]:
         """End a session, and return the pools to check."""
         self.sessions.remove(session)
-        held = sorted((r for r in self.runs if r.session == session.id), key=lambda r: r.token)
+        held = sorted((r for r in self.runs.all if r.session == session.id), key=lambda r: r.token)
         for run in held:
-            self.let_go(run)
+            self.runs.release(run)
             if expired:
                 why = Failure("session_expired", f"session {session.id} expired")
-                self.fail(run, why, session.id, False)
-        mine_to_stop = [stop for stop in self.stops if stop[2] == session.id]
-        self.stopped(mine_to_stop)
+                self.runs.fail(run, why, session.id, False)
+        mine_to_stop = [stop for stop in self.runs.stops if stop[2] == session.id]
+        self.tasks.stopped(mine_to_stop)
         for pool in self.pools:
             pool.workers = [worker for worker in pool.workers if worker[1] != session.id]
             pool.only.pop(session.id, None)
@@ -362,7 +533,7 @@ class Model:
             while (woken := self.woken(name)) is not None:
                 session = self.session(woken.session)
                 assert session is not None
-                if session.ends_ms <= self.time_ms:
+                if session.ends_ms <= self.clock.time_ms:
                     pools.extend(self.end(session, expired=True))
                     continue
                 mine = [wait for wait in self.line(name) if wait.session == session.id]
@@ -373,9 +544,13 @@ class Model:
 
     def woken(self, name: str) -> MWait | None:
         pool = self.pool(name)
-        for run in self.open(name):
+        for run in self.runs.in_pool(name):
             for wait in self.line(name):
-                if pool is not None and self.is_free(run) and self.can_do(pool, wait.session, run):
+                if (
+                    pool is not None
+                    and self.runs.is_free(run)
+                    and self.can_do(pool, wait.session, run)
+                ):
                     return wait
         return None
 
@@ -393,126 +568,45 @@ class Model:
         most = min(
             limits.TASKS_PER_WORKER_MAX, pool.cap or 10**9, 10**9 if limit is None else limit
         )
-        free = [r for r in self.open(name) if self.is_free(r) and self.can_do(pool, session, r)]
+        free = [
+            r
+            for r in self.runs.in_pool(name)
+            if self.runs.is_free(r) and self.can_do(pool, session, r)
+        ]
         for run in free:
-            held = len(self.held(name, session))
+            held = len(self.runs.held(name, session))
             idler = any(
-                len(self.held(name, other)) < held and self.can_do(pool, other, run)
+                len(self.runs.held(name, other)) < held and self.can_do(pool, other, run)
                 for _, other in pool.workers
             )
             if room > 0 and held < most and (held < share or not idler):
                 room -= 1
-                run.session, run.token, run.since_ms = session, self.next_token(), self.time_ms
+                run.session, run.token, run.since_ms = (
+                    session,
+                    self.clock.next_token(),
+                    self.clock.time_ms,
+                )
                 run.attempts += 1
                 run.task.renewed = False
         tasks = tuple(
             AssignedTask(
                 r.task.id, r.task.data, r.task.is_text, r.token, r.slot_ms, r.attempts, r.failures
             )
-            for r in self.held(name, session)
+            for r in self.runs.held(name, session)
             if r.token not in {token for _, token in given_back}
         )
         return Worked(name, session, share, tasks, tuple(given_back))
-
-    # Slots.
-
-    def want(self, task: MTask) -> None:
-        task.revision, task.wants, task.slot_ms = self.next_token(), True, None
-        task.seen_ms = self.wall_ms
-
-    def slot(self, task: MTask) -> None:
-        assert task.schedule is not None
-        assert task.slot_ms is not None
-        task.after_ms = task.slot_ms
-        if task.slot_ms <= task.ran_ms <= self.wall_ms:
-            task.after_ms = task.ran_ms
-        self.come(task, task.slot_ms)
-        self.want(task)
-
-    def come(self, task: MTask, slot_ms: int | None) -> None:
-        """Run a slot, unless it is in the future, has run, or is too late."""
-        assert task.schedule is not None
-        if slot_ms is None or slot_ms > self.wall_ms or slot_ms <= task.ran_ms <= self.wall_ms:
-            return
-        if self.wall_ms - task.due_ms > task.schedule.catchup_ms:
-            task.counts["m"] += 1
-        else:
-            task.ran_ms = slot_ms
-            self.fire(task, slot_ms)
-
-    def fire(self, task: MTask, slot_ms: int) -> str:
-        assert task.schedule is not None
-        self.runs = [run for run in self.runs if run.task is not task or not run.given_up]
-        runs = self.runs_of(task)
-        beside = task.schedule.overlap == ALLOW and len(runs) < limits.RUNS_PER_TASK_MAX
-        if not runs or beside:
-            task.counts["f"] += 1
-            self.runs.append(MRun(task, slot_ms))
-            return "started"
-        if task.schedule.overlap == BUFFER and task.buffered_ms is None:
-            task.buffered_ms = slot_ms
-            return "buffered"
-        task.counts["s"] += 1
-        return "skipped"
-
-    def follow(self, task: MTask) -> None:
-        is_wrong = task.after_ms > self.wall_ms + 60_000
-        task.after_ms = self.wall_ms if is_wrong else max(task.after_ms, self.wall_ms)
-
-    def set_schedule(self, task: MTask, schedule: Schedule, paused: bool) -> None:
-        task.schedule, task.paused = schedule, paused
-        come_ms = task.slot_ms
-        self.follow(task)
-        self.want(task)
-        task.wants = not paused
-        self.come(task, come_ms)
-        if paused:
-            self.withhold(task)
-        else:
-            self.go_on(task)
-
-    def withhold(self, task: MTask) -> None:
-        for run in self.runs_of(task):
-            run.withheld = run.withheld or self.state(run) in {"free", "blocked"}
-
-    def go_on(self, task: MTask) -> None:
-        for run in self.runs_of(task):
-            run.withheld = False
-        if not self.runs_of(task):
-            self.ended(task)
-
-    def ended(self, task: MTask) -> None:
-        if task.buffered_ms is not None and not task.paused:
-            slot_ms, task.buffered_ms = task.buffered_ms, None
-            self.fire(task, slot_ms)
-
-    def pause(self, task: MTask, paused: bool) -> None:
-        if task.paused != paused:
-            task.paused = paused
-            come_ms, task.slot_ms, task.wants = task.slot_ms, None, False
-            if paused:
-                self.come(task, come_ms)
-                self.withhold(task)
-            else:
-                self.follow(task)
-                self.want(task)
-                self.go_on(task)
-
-    def clear_schedule(self, task: MTask) -> None:
-        task.schedule = task.slot_ms = task.buffered_ms = None
-        task.wants = task.paused = False
-        task.after_ms = task.ran_ms = 0
-        for run in self.runs_of(task):
-            run.withheld = False
-        task.counts = dict.fromkeys(("f", "s", "m"), 0)
 
     # Commands.
 
     def command(self, command: Command, id: RequestId) -> Outcome:
         if isinstance(command, OpenSession):
-            token = self.next_token()
+            token = self.clock.next_token()
             session = NaiveSession(
-                f"{token:x}-{command.nonce}", token, command.ttl_ms, self.time_ms + command.ttl_ms
+                f"{token:x}-{command.nonce}",
+                token,
+                command.ttl_ms,
+                self.clock.time_ms + command.ttl_ms,
             )
             self.sessions.append(session)
             return SessionOpened(session.id, session.ttl_ms, token)
@@ -527,7 +621,7 @@ class Model:
             if live is None:
                 return SessionExpired(command.session)
             if isinstance(command, KeepAlive):
-                live.ends_ms = self.time_ms + live.ttl_ms
+                live.ends_ms = self.clock.time_ms + live.ttl_ms
                 return SessionRenewed(live.id, live.ttl_ms)
             if isinstance(command, CloseSession):
                 self.freed = self.end(live)
@@ -559,32 +653,32 @@ class Model:
     ) -> Outcome:
         """Delete a pool whose last workers may not know."""
         session = None if isinstance(command, RemovePool) else command.session
-        stops = [stop for stop in self.stops if (stop[0], stop[2]) == (command.pool, session)]
+        stops = [stop for stop in self.runs.stops if (stop[0], stop[2]) == (command.pool, session)]
         if isinstance(command, Work) and not command.confirm:
-            self.stopped(stops)
+            self.tasks.stopped(stops)
         elif stops and isinstance(command, Work):
             live = self.session(command.session)
             assert live is not None
-            live.ends_ms = self.time_ms + live.ttl_ms
+            live.ends_ms = self.clock.time_ms + live.ttl_ms
             response = tuple(self.to_stop(stops, command.confirm))
             return Worked(command.pool, live.id, 0, (), response)
         if stops and isinstance(command, (FinishTasks, ReleaseTasks)):
             return self.each(command)
         if isinstance(command, LeavePool):
-            self.stopped(stops)
+            self.tasks.stopped(stops)
         return PoolNotFound(command.pool)
 
     def put(self, command: PutTasks) -> Outcome:
         pool = self.pool(command.pool)
         named = {new.id: new for new in command.tasks}
-        before = {t.id for t in self.tasks if t.pool == command.pool}
+        before = {t.id for t in self.tasks.all if t.pool == command.pool}
         gone = before - set(named) if command.replace else set()
         fresh = set(named) - before
         if pool is None and len(self.pools) >= limits.POOLS_MAX:
             return QueueFull("pools", limits.POOLS_MAX)
         if fresh and len(before | set(named)) - len(gone) > limits.TASKS_PER_POOL_MAX:
             return QueueFull("tasks of a pool", limits.TASKS_PER_POOL_MAX)
-        if fresh and len(self.tasks) + len(fresh) - len(gone) > limits.TASKS_MAX:
+        if fresh and len(self.tasks.all) + len(fresh) - len(gone) > limits.TASKS_MAX:
             return QueueFull("tasks", limits.TASKS_MAX)
         if pool is None:
             pool = MPool(command.pool)
@@ -592,82 +686,37 @@ class Model:
         pool.cap = pool.cap if command.cap is None else command.cap
         pool.give_back = pool.give_back if command.give_back is None else command.give_back
         for id in sorted(gone):
-            task = self.task(pool.name, id)
+            task = self.tasks.find(pool.name, id)
             assert task is not None
-            self.drop(task)
+            self.tasks.drop(task)
         updated = 0
         for new in [n for n in named.values() if n.id in before]:
-            task = self.task(pool.name, new.id)
+            task = self.tasks.find(pool.name, new.id)
             assert task is not None
-            updated += self.update(task, new)
+            updated += self.tasks.update(task, new)
         for new in [n for n in named.values() if n.id in fresh]:
             task = MTask(pool.name, new.id, new.data, new.is_text, max_failures=new.max_failures)
-            self.tasks.append(task)
+            self.tasks.all.append(task)
             if new.schedule is None:
-                self.runs.append(MRun(task, None))
+                self.runs.all.append(MRun(task, None))
             else:
-                self.set_schedule(task, new.schedule, bool(new.paused))
+                self.tasks.set_schedule(task, new.schedule, bool(new.paused))
         same = len(named) - len(fresh) - updated
-        total = sum(t.pool == pool.name for t in self.tasks)
+        total = sum(t.pool == pool.name for t in self.tasks.all)
         return TasksPut(pool.name, len(fresh), updated, same, len(gone), total)
 
-    def update(self, task: MTask, new: NewTask) -> bool:
-        was = (task.data, task.data is None or task.is_text, task.schedule, task.max_failures)
-        is_new = was != (new.data, new.data is None or new.is_text, new.schedule, new.max_failures)
-        is_held = any(run.session is not None for run in self.runs_of(task))
-        has_new_data = was[:2] != (new.data, new.data is None or new.is_text)
-        task.renewed |= has_new_data and is_held
-        task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
-        idle = [run for run in self.runs_of(task) if run.session is None]
-        if has_new_data:
-            for run in idle:
-                run.attempts = run.failures = 0
-        again = [run for run in idle if run.given_up or (has_new_data and run.retry)]
-        is_new |= self.retry(again)
-        if new.schedule is None:
-            if task.schedule is not None:
-                self.clear_schedule(task)
-                if not self.runs_of(task):
-                    self.runs.append(MRun(task, None))
-        elif task.schedule is None:
-            self.runs = [r for r in self.runs if r.task is not task or r.session is not None]
-            self.set_schedule(task, new.schedule, bool(new.paused))
-        elif task.schedule != new.schedule:
-            paused = task.paused if new.paused is None else new.paused
-            self.set_schedule(task, new.schedule, paused)
-        elif new.paused is not None and new.paused != task.paused:
-            self.pause(task, new.paused)
-            return True
-        return is_new
-
-    def retry(self, runs: list[MRun], by_hand: bool = False) -> bool:
-        for run in runs:
-            if run.given_up:
-                run.attempts = run.failures = 0
-            run.retry, run.given_up = None, False
-            run.withheld = run.task.paused and not by_hand
-        return bool(runs)
-
-    def drop(self, task: MTask) -> None:
-        self.tasks.remove(task)
-        for run in self.runs_of(task):
-            if run.session is not None:
-                self.next_token()
-                self.stops.append((task.pool, task.id, run.session, run.token))
-        self.runs = [run for run in self.runs if run.task is not task]
-
     def of_task(self, command: PauseTask | RunTask | SetSlot | RemoveTask) -> Outcome:
-        task = self.task(command.pool, command.task)
+        task = self.tasks.find(command.pool, command.task)
         if isinstance(command, SetSlot):
             if task is None or not task.wants or task.revision != command.revision:
                 return SlotVoid()
             if command.slot_ms is not None and command.slot_ms <= task.after_ms:
                 return SlotVoid()
-            if command.wall_ms > self.wall_ms + 60_000:
-                self.want(task)
+            if command.wall_ms > self.clock.wall_ms + 60_000:
+                self.tasks.request_slot(task)
                 return SlotVoid()
             task.wants = False
-            task.seen_ms = self.wall_ms
+            task.seen_ms = self.clock.wall_ms
             task.counts["m"] += command.missed
             task.slot_ms = command.slot_ms
             task.due_ms = (command.slot_ms or 0) + command.jitter_ms
@@ -677,43 +726,44 @@ class Model:
                 return PoolNotFound(command.pool)
             return TaskNotFound(command.pool, command.task)
         if isinstance(command, RemoveTask):
-            holders = tuple(r.session for r in self.runs_of(task) if r.session is not None)
-            self.drop(task)
+            holders = tuple(r.session for r in self.runs.of_task(task) if r.session is not None)
+            self.tasks.drop(task)
             return TaskRemoved(task.pool, task.id, holders)
         resting = {"delayed", "failed", "blocked"} if task.paused else {"delayed", "failed"}
-        if isinstance(command, RunTask) and self.retry(
-            [run for run in self.runs_of(task) if self.state(run) in resting], by_hand=True
+        if isinstance(command, RunTask) and self.runs.retry(
+            [run for run in self.runs.of_task(task) if self.runs.state(run) in resting],
+            by_hand=True,
         ):
             return TaskRan(task.pool, task.id, "started")
         if task.schedule is None:
             return TaskNotScheduled(task.pool, task.id)
         if isinstance(command, RunTask):
-            return TaskRan(task.pool, task.id, self.fire(task, self.wall_ms))
-        self.pause(task, command.paused)
+            return TaskRan(task.pool, task.id, self.tasks.fire(task, self.clock.wall_ms))
+        self.tasks.pause(task, command.paused)
         return TaskPaused(task.pool, task.id, command.paused)
 
     def remove_pool(self, pool: MPool) -> Outcome:
         for wait in self.line(pool.name):
             self.resolve(wait, PoolNotFound(pool.name))
-        mine = sorted((t for t in self.tasks if t.pool == pool.name), key=lambda task: task.id)
+        mine = sorted((t for t in self.tasks.all if t.pool == pool.name), key=lambda task: task.id)
         for task in mine:
-            self.drop(task)
+            self.tasks.drop(task)
         self.pools.remove(pool)
         return PoolRemoved(pool.name, len(mine))
 
     def work(self, command: Work, pool: MPool, id: RequestId) -> Outcome:
         session = self.session(command.session)
         assert session is not None
-        stops = [stop for stop in self.stops if stop[0] == pool.name and stop[2] == session.id]
+        stops = [stop for stop in self.runs.stops if stop[0] == pool.name and stop[2] == session.id]
         is_new = not self.works(pool, session.id)
         stands = session.id in self.entries(pool.name)
         only = pool.only[session.id] if stands else command.only
         free = [
             run
-            for run in self.open(pool.name)
-            if self.is_free(run) and (only is None or run.task.id in only)
+            for run in self.runs.in_pool(pool.name)
+            if self.runs.is_free(run) and (only is None or run.task.id in only)
         ]
-        holds = stops or self.held(pool.name, session.id)
+        holds = stops or self.runs.held(pool.name, session.id)
         parks = command.wait_ms > 0 and command.limit != 0 and not free and not holds
         if parks and len(self.waits) >= limits.PARKED_MAX:
             return QueueFull("parked requests", limits.PARKED_MAX)
@@ -730,21 +780,21 @@ class Model:
             what = "tasks named by workers of a pool"
             return QueueFull(what, limits.TASKS_NAMED_PER_POOL_MAX)
         if is_new:
-            pool.workers.append((self.next_token(), session.id))
+            pool.workers.append((self.clock.next_token(), session.id))
         pool.only[session.id] = only
         if not stands:
             pool.limits[session.id] = command.limit
-        session.ends_ms = self.time_ms + session.ttl_ms
+        session.ends_ms = self.clock.time_ms + session.ttl_ms
         if parks:
             self.order += 1
             arrival, since_ms = self.returns.arrival(
-                session.id, pool.name, self.order, self.time_ms
+                session.id, pool.name, self.order, self.clock.time_ms
             )
             if stands:
                 first = next(w for w in self.line(pool.name) if w.session == session.id)
                 arrival, since_ms = first.arrival, first.since_ms
             self.returns.came(arrival)
-            until_ms = self.time_ms + command.wait_ms
+            until_ms = self.clock.time_ms + command.wait_ms
             self.waits.append(
                 MWait(pool.name, session.id, until_ms, arrival, self.order, id, since_ms)
             )
@@ -753,7 +803,7 @@ class Model:
         for run in self.surplus(pool, session.id) if pool.give_back else ():
             given_back.append((run.task.id, run.token))
             if not command.confirm:
-                self.let_go(run)
+                self.runs.release(run)
         room = limits.OWNED_PER_SESSION_MAX - self.session_size(session.id)
         return self.give(pool.name, session.id, room, given_back)
 
@@ -761,30 +811,32 @@ class Model:
         self, stops: list[tuple[str, str, str, int]], confirms: bool
     ) -> list[tuple[str, int]]:
         if not confirms:
-            self.stopped(stops)
+            self.tasks.stopped(stops)
         return [(id, token) for _, id, _, token in stops]
 
     def surplus(self, pool: MPool, session: str) -> list[MRun]:
         """Return the newest ones above the share, and above the cap or claimed by later workers."""
-        share, held = self.share(pool.name, session), self.held(pool.name, session)
+        share, held = self.share(pool.name, session), self.runs.held(pool.name, session)
         found: list[MRun] = []
         for run in list(reversed(held))[: max(0, len(held) - share)]:
             room = 0
             for token, other in pool.workers:
                 if token > run.token and self.can_do(pool, other, run):
-                    free = [r for r in self.open(pool.name) if self.is_free(r)]
+                    free = [r for r in self.runs.in_pool(pool.name) if self.runs.is_free(r)]
                     free = [r for r in free if self.can_do(pool, other, r)]
                     most = min(
                         self.share(pool.name, other),
                         10**9 if pool.limits[other] is None else pool.limits[other] or 0,
                     )
-                    room += max(0, most - len(self.held(pool.name, other)) - len(free))
+                    room += max(0, most - len(self.runs.held(pool.name, other)) - len(free))
             if room > len(found) or 0 < pool.cap < len(held) - len(found):
                 found.append(run)
         return found
 
     def leave(self, command: LeavePool, pool: MPool) -> Outcome:
-        self.stopped([s for s in self.stops if (s[0], s[2]) == (pool.name, command.session)])
+        self.tasks.stopped(
+            [s for s in self.runs.stops if (s[0], s[2]) == (pool.name, command.session)]
+        )
         if not self.works(pool, command.session):
             return PoolLeft(pool.name, 0)
         response = Worked(
@@ -792,9 +844,9 @@ class Model:
         )
         for wait in [w for w in self.line(pool.name) if w.session == command.session]:
             self.resolve(wait, response)
-        freed = self.held(pool.name, command.session)
+        freed = self.runs.held(pool.name, command.session)
         for run in freed:
-            self.let_go(run)
+            self.runs.release(run)
         pool.workers = [w for w in pool.workers if w[1] != command.session]
         pool.only.pop(command.session)
         return PoolLeft(pool.name, len(freed))
@@ -803,9 +855,11 @@ class Model:
         done, refused = [], []
         for id, token in command.tasks:
             stops = [
-                s for s in self.stops if (s[0], *s[2:]) == (command.pool, command.session, token)
+                s
+                for s in self.runs.stops
+                if (s[0], *s[2:]) == (command.pool, command.session, token)
             ]
-            self.stopped(stops)
+            self.tasks.stopped(stops)
             if stops and isinstance(command, ReleaseTasks):
                 done.append(id)
                 continue
@@ -814,23 +868,23 @@ class Model:
                 refused.append((id, *run))
                 continue
             done.append(id)
-            self.runs.remove(run)
+            self.runs.all.remove(run)
             task = run.task
             if isinstance(command, ReleaseTasks):
                 token = run.token
-                self.let_go(run)
-                self.runs.append(run)
+                self.runs.release(run)
+                self.runs.all.append(run)
                 if command.error is not None:
-                    self.fail(run, command.error, command.session, command.final)
+                    self.runs.fail(run, command.error, command.session, command.final)
                 if command.delay_ms and not run.given_up and not task.renewed:
-                    run.retry = (self.time_ms + command.delay_ms, token)
-            elif not self.runs_of(task):
+                    run.retry = (self.clock.time_ms + command.delay_ms, token)
+            elif not self.runs.of_task(task):
                 if task.schedule is not None:
-                    self.ended(task)
+                    self.tasks.ended(task)
                 elif task.renewed and command.session is not None:
-                    self.runs.append(MRun(task, None))
+                    self.runs.all.append(MRun(task, None))
                 else:
-                    self.drop(task)
+                    self.tasks.drop(task)
         if isinstance(command, ReleaseTasks):
             return TasksReleased(command.pool, tuple(done), tuple(refused))
         return TasksFinished(command.pool, tuple(done), tuple(refused))
@@ -838,10 +892,10 @@ class Model:
     def meant(
         self, command: FinishTasks | ReleaseTasks, id: str, token: int | None
     ) -> MRun | tuple[str, int | None]:
-        task = self.task(command.pool, id)
+        task = self.tasks.find(command.pool, id)
         if task is None:
             return "task_not_found", None
-        runs = self.runs_of(task)
+        runs = self.runs.of_task(task)
         tokens = [run.token for run in runs if run.session is not None]
         fits = [run for run in runs if token is None or (run.session and run.token == token)]
         fits = [run for run in fits if command.session in {None, run.session}]
@@ -994,15 +1048,15 @@ class Walk:
         return FinishTasks(None if is_front else session, pool, tuple(some))
 
 
-def looks_alike(machine: Machine, model: Model) -> None:
+def assert_same_views(machine: Machine, model: Model) -> None:
     """Check that all views are equal."""
     now_ms, tasks = machine.now_ms, machine.tasks
     assert [info.pool for info in listed(tasks, now_ms)] == sorted(p.name for p in model.pools)
     for pool in model.pools:
         info = tasks.view(pool.name, now_ms)
         assert info is not None
-        mine = [task for task in model.tasks if task.pool == pool.name]
-        states = [model.state(run) for run in model.open(pool.name)]
+        mine = [task for task in model.tasks.all if task.pool == pool.name]
+        states = [model.runs.state(run) for run in model.runs.in_pool(pool.name)]
         free = states.count("free")
         assert (info.failed_count, info.delayed_count) == (
             states.count("failed"),
@@ -1020,48 +1074,48 @@ def looks_alike(machine: Machine, model: Model) -> None:
             pool.cap,
             pool.give_back,
             len(mine),
-            len(model.open(pool.name)),
+            len(model.runs.in_pool(pool.name)),
             free,
             model.share(pool.name),
         )
         waiting = model.entries(pool.name)
         assert [(w.session, w.held, w.waiting, w.share) for w in info.sessions] == [
-            (s, len(model.held(pool.name, s)), s in waiting, model.share(pool.name, s))
+            (s, len(model.runs.held(pool.name, s)), s in waiting, model.share(pool.name, s))
             for _, s in pool.workers
         ]
-        pictures = list(tasks.tasks_of(pool.name, now_ms))
-        assert [p.id for p in pictures] == sorted(task.id for task in mine)
-        for picture in pictures:
-            task = model.task(pool.name, picture.id)
+        views = list(tasks.tasks_of(pool.name, now_ms))
+        assert [p.id for p in views] == sorted(task.id for task in mine)
+        for view in views:
+            task = model.tasks.find(pool.name, view.id)
             assert task is not None
-            assert (picture.data, schedule_of(picture)) == (task.data, task.schedule)
-            assert (picture.schedule is not None and picture.schedule.paused) == task.paused
-            assert (picture.next_slot_ms, picture.buffered_slot_ms) == (
+            assert (view.data, schedule_of(view)) == (task.data, task.schedule)
+            assert (view.schedule is not None and view.schedule.paused) == task.paused
+            assert (view.next_slot_ms, view.buffered_slot_ms) == (
                 task.slot_ms,
                 task.buffered_ms,
             )
-            counts = [picture.fired, picture.skipped, picture.missed]
+            counts = [view.fired, view.skipped, view.missed]
             assert counts == list(task.counts.values())
-            assert picture.last_error == task.last_error
+            assert view.last_error == task.last_error
             able = [s for _, s in pool.workers if model.can_do(pool, s, MRun(task, None))]
-            assert picture.worker_count == len(able)
+            assert view.worker_count == len(able)
             assert [
                 (r.slot_ms, r.holder, r.token or 0, r.attempts, r.failures, r.state)
-                for r in picture.runs
+                for r in view.runs
             ] == [
-                (r.slot_ms, r.session, r.token, r.attempts, r.failures, model.state(r))
-                for r in model.runs_of(task)
+                (r.slot_ms, r.session, r.token, r.attempts, r.failures, model.runs.state(r))
+                for r in model.runs.of_task(task)
             ]
     wanted = [(w.pool, w.task, w.revision, w.after_ms) for w in tasks.slot_requests(0, 10**6)]
     assert sorted(wanted) == sorted(
-        (t.pool, t.id, t.revision, t.after_ms) for t in model.tasks if t.wants
+        (t.pool, t.id, t.revision, t.after_ms) for t in model.tasks.all if t.wants
     )
-    dues = [t.due_ms for t in model.tasks if t.slot_ms is not None]
+    dues = [t.due_ms for t in model.tasks.all if t.slot_ms is not None]
     assert machine.next_wall_ms() == min(dues, default=None)
     for session in model.sessions:
-        picture_of = machine.sessions.view(session.id, now_ms)
-        assert picture_of is not None
-        assert len(picture_of.holds) + len(picture_of.waits) == model.session_size(session.id)
+        session_view = machine.sessions.view(session.id, now_ms)
+        assert session_view is not None
+        assert len(session_view.holds) + len(session_view.waits) == model.session_size(session.id)
 
 
 def schedule_of(view: TaskView) -> Schedule | None:
@@ -1137,7 +1191,7 @@ def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
             RequestOutcome(answer.request, as_modelled(answer.outcome)) for answer in answers
         ]
         assert response == model.apply(index, batch)
-        looks_alike(machine, model)
+        assert_same_views(machine, model)
         invariants.look(machine, answers)
         walk.read(answers)
         met.update(type(answer.outcome).__name__ for answer in answers)
