@@ -10,6 +10,7 @@ the response to the first acquire that was *sent after* the kill.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import time
 from collections.abc import Sequence
@@ -19,6 +20,7 @@ from benchmarks import figures
 from benchmarks.contenders import NODES, Contender
 from benchmarks.dialects import DIALECTS, reason_of
 from benchmarks.exchange import Exchange, request
+from benchmarks.load import repeat
 
 EVERY_S = 0.01
 TIMEOUT_S = 0.5
@@ -90,7 +92,6 @@ class Probe:
     acknowledged: list[Acknowledged] = field(default_factory=list)
     failures: dict[str, int] = field(default_factory=dict)
     _idle: list[Channel] = field(default_factory=list)
-    _attempts: set[asyncio.Task[None]] = field(default_factory=set)
     _runner: asyncio.Task[None] | None = None
     _session: str = ""
 
@@ -120,9 +121,8 @@ class Probe:
         """Stop, and close the session."""
         if self._runner is not None:
             self._runner.cancel()
-        for attempt in list(self._attempts):
-            attempt.cancel()
-        await asyncio.gather(*self._attempts, return_exceptions=True)
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._runner
         if self._session:
             try:
                 channel = await self._channel()
@@ -134,17 +134,10 @@ class Probe:
             channel.close()
 
     async def _run(self) -> None:
-        loop = asyncio.get_running_loop()
-        due, number = loop.time(), 0
-        while True:
-            attempt = asyncio.create_task(self._attempt(number))
-            self._attempts.add(attempt)
-            attempt.add_done_callback(self._attempts.discard)
-            number += 1
-            due += EVERY_S
-            await asyncio.sleep(max(0.0, due - loop.time()))
+        async with asyncio.TaskGroup() as attempts:
+            await repeat(attempts, 1 / EVERY_S, self._attempt)
 
-    async def _attempt(self, number: int) -> None:
+    async def _attempt(self, number: int, _due_s: float) -> None:
         dialect, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
         try:
             channel = await self._channel()

@@ -15,7 +15,7 @@ import random
 import signal
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ import click
 
 from benchmarks import figures
 from benchmarks.contenders import Coterie
+from benchmarks.load import repeat
 from coterie.api import limits
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command
@@ -225,17 +226,6 @@ class Run:
     async def fall_behind(self) -> None:
         await asyncio.sleep(10)  # Until then, entries still reach the socket of the follower.
         await self.snapshot()
-
-
-async def repeat(
-    tasks: asyncio.TaskGroup, per_s: float, send: Callable[[int, float], Coroutine[Any, Any, None]]
-) -> None:
-    """Call `send` at a fixed rate, with a number and the time at which the call was due."""
-    began_s = time.monotonic()
-    for number in itertools.count():
-        due_s = began_s + number / per_s
-        await asyncio.sleep(due_s - time.monotonic())
-        tasks.create_task(send(number, due_s))
 
 
 async def measure(cluster: LargeCluster, sessions: list[str], size: int, renewals: int) -> str:

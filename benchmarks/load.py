@@ -10,14 +10,16 @@ latency of each acquire between the two, as a JSON array of nanoseconds. Any err
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
-from time import perf_counter_ns
+from time import monotonic, perf_counter_ns
+from typing import Any
 
 import uvloop
 
@@ -43,6 +45,20 @@ class Plan:
     in_flight: int
     seconds: float
     warmup_s: float
+
+
+async def repeat(
+    tasks: asyncio.TaskGroup, per_s: float, send: Callable[[int, float], Coroutine[Any, Any, None]]
+) -> None:
+    """Call `send` at a fixed rate, with a number and the time at which the call was due.
+
+    Measurements of pauses use this instead of workers, because it does not wait for responses.
+    """
+    began_s = monotonic()
+    for number in itertools.count():
+        due_s = began_s + number / per_s
+        await asyncio.sleep(due_s - monotonic())
+        tasks.create_task(send(number, due_s))
 
 
 async def _cycle(

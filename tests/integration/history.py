@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import pairwise
-from types import TracebackType
 from typing import Self
 
 from coterie.client.aio import Client
@@ -158,72 +158,94 @@ class Reads:
             self.replies.append(await self._cluster.get(self._node, path))
 
 
-class Load:
+class Clients(ABC):
+    """Clients that run during the block. An error of a client fails the test.
+
+    Attributes:
+        successes: number of acknowledged operations.
+    """
+
+    def __init__(self, cluster: Cluster, count: int):
+        self.successes = 0
+        self._cluster = cluster
+        self._count = count
+        self._is_over = False
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def __aenter__(self) -> Self:
+        self._tasks = [asyncio.create_task(self._client(number)) for number in range(self._count)]
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
+        self._is_over = True
+
+        async def are_done() -> bool:
+            return all(task.done() for task in self._tasks)
+
+        try:
+            if error is None:
+                await until(are_done, "the end of all clients")
+        finally:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+        if error is None:
+            self._check_clients()
+
+    async def grow(self, more: int) -> None:
+        """Wait for this number of new successes."""
+        wanted = self.successes + more
+
+        async def grown() -> bool:
+            self._cluster.check_none_crashed()
+            self._check_clients()
+            return self.successes >= wanted
+
+        await until(grown, f"{more} more successes")
+
+    def _check_clients(self) -> None:
+        for task in self._tasks:
+            if task.done():
+                task.result()
+
+    def _count_success(self) -> None:
+        self.successes += 1
+        progress.mark()
+
+    @abstractmethod
+    async def _client(self, number: int) -> None:
+        """Run one client until `_is_over`."""
+
+
+class Load(Clients):
     """Clients that acquire and release a few locks during the block.
 
     Each client also holds a lock of its own all the time. Clients use all nodes, and repeat
-    requests if that is safe. Other errors fail the test. At the end, the history and the state of
+    requests if that is safe. Each grant is a success. At the end, the history and the state of
     the cluster are checked.
     """
 
     def __init__(
         self, cluster: Cluster, *, clients: int, locks: int, asked: tuple[str, ...] | None = None
     ):
+        super().__init__(cluster, clients)
         self.history = History()
-        self._cluster = cluster
         self._asked = asked or tuple(cluster.members)
-        self._clients = clients
         self._locks = locks
         # Not `id`, which can be reused, while the locks are still held.
         self.name = f"load-{next(_numbers)}"
         self._own: dict[str, tuple[str, int]] = {}
-        self._is_over = False
-        self._tasks: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Self:
-        self._tasks = [asyncio.create_task(self._client(number)) for number in range(self._clients)]
-        await self.grow(self._clients)
+        await super().__aenter__()
+        await self.grow(self._count)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._is_over = True
-        if error is not None:
-            for task in self._tasks:
-                task.cancel()
-
-        async def are_done() -> bool:
-            return all(task.done() for task in self._tasks)
-
-        try:
-            await until(are_done, f"the end of all clients of {self.name}")
-        finally:
-            for task in self._tasks:
-                task.cancel()
-            results = await asyncio.gather(*self._tasks, return_exceptions=True)
+    async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
+        await super().__aexit__(kind, error, _)
         if error is None:
-            for result in results:
-                if result is not None:
-                    raise result
             self.history.check()
             await self._check_state()
-
-    async def grow(self, more: int) -> None:
-        """Wait for this number of new acknowledged grants."""
-        wanted = len(self.history.holds) + more
-
-        async def grown() -> bool:
-            self._cluster.check_none_crashed()
-            for task in self._tasks:
-                if task.done() and (error := task.exception()) is not None:
-                    raise error
-            return len(self.history.holds) >= wanted
-
-        await until(grown, f"{more} more grants")
 
     async def _client(self, number: int) -> None:
         # Each client starts with another node.
@@ -246,7 +268,7 @@ class Load:
             return
         hold = Hold(lock, session, grant.token, time.monotonic())
         self.history.holds.append(hold)
-        progress.mark()
+        self._count_success()
         await asyncio.sleep(HOLD_S)
         hold.left_s = time.monotonic()
         await client.release(session, lock, grant.token)
@@ -265,49 +287,15 @@ class Load:
                 assert waiting == [], node
 
 
-class Traffic:
+class Traffic(Clients):
     """Clients that detect every interruption during the block.
 
     Each client uses only one node, opens new connections, and repeats a request only if the
-    response allows it. Other errors fail the test.
-
-    Attributes:
-        answered: number of successful requests.
+    response allows it. Each acquire and each release is a success.
     """
 
     def __init__(self, cluster: Cluster, *, clients: int = 6):
-        self.answered = 0
-        self._cluster = cluster
-        self._clients = clients
-        self._is_over = False
-        self._tasks: list[asyncio.Task[None]] = []
-
-    async def __aenter__(self) -> Self:
-        self._tasks = [asyncio.create_task(self._client(number)) for number in range(self._clients)]
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self._is_over = True
-        results = await asyncio.gather(*self._tasks, return_exceptions=True)
-        if error is None:
-            for result in results:
-                if result is not None:
-                    raise result
-
-    async def grow(self, more: int) -> None:
-        """Wait for this number of new responses."""
-        wanted = self.answered + more
-
-        async def grown() -> bool:
-            self._cluster.check_none_crashed()
-            return self.answered >= wanted or any(task.done() for task in self._tasks)
-
-        await until(grown, f"{more} more answers")
+        super().__init__(cluster, clients)
 
     async def _client(self, number: int) -> None:
         cluster, node, lock = self._cluster, NAMES[number % len(NAMES)], f"traffic-{number}"
@@ -335,7 +323,6 @@ class Traffic:
         while True:
             reply = await self._cluster.ask(node, "POST", path, body, key=key)
             if reply.status == 200:
-                self.answered += 1
-                progress.mark()
+                self._count_success()
                 return reply
             assert reply.body["retryable"] is True, reply
