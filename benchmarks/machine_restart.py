@@ -9,13 +9,12 @@ import asyncio
 import http.client
 import json
 import time
-import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from coterie.launcher.cluster import LocalCluster, as_toml, members_on_free_ports
+from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 
 JOBS = 1_000_000
 PER_BATCH = 1_000
@@ -56,13 +55,11 @@ def measure(folder: Path, say: Callable[[str], None], jobs: int = JOBS) -> Resta
 
 async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Restart:
     (member,) = members_on_free_ports(1)
-    cluster = Node(folder, [member])
+    cluster = LocalCluster(folder, [member])
     cluster.prepare(log_level="warning")
-    file = folder / f"{member.name}.toml"
     # Only the number of entries triggers the snapshot, so that it starts after all jobs were put.
     due = jobs // PER_BATCH + 20_000
-    table = tomllib.loads(file.read_text()) | {"snapshot_entries": due, "snapshot_bytes": 1 << 40}
-    file.write_text(as_toml(table))
+    cluster.configure(member.name, snapshot_entries=due, snapshot_bytes=1 << 40)
     try:
         await cluster.start()
         await cluster.init(within_s=READY_WITHIN_S)
@@ -70,7 +67,7 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
         client = Client(member.http.host, member.http.port)
         filled_s = await asyncio.to_thread(client.fill, jobs)
         say(f"{jobs:,} jobs put in {filled_s:.1f} s")
-        pid = cluster.pid(member.name)
+        pid = cluster.pid_of(member.name)
         resident_mb = _resident_mb(pid)
         seen = await asyncio.to_thread(client.watch, folder / member.name, due)
         say(f"snapshot {seen}")
@@ -94,14 +91,6 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
         snapshot_mb=size / 1e6,
         ready_s=ready_s,
     )
-
-
-class Node(LocalCluster):
-    """A cluster of one node."""
-
-    def pid(self, name: str) -> int:
-        """Return the process id."""
-        return self._processes[name].pid
 
 
 class Client:

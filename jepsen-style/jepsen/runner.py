@@ -270,7 +270,7 @@ async def _on_a_cluster(
         faketime=tools.faketime,
         system=plan.system,
     ) as bed:
-        arena = Arena(recorder, random.Random(f"{plan.seed}/clients"), bed.slot_endpoints)
+        arena = Arena(recorder, random.Random(f"{plan.seed}/clients"), bed.network.slot_endpoints)
         arena.outside, notes.nodes = bed.outside, tuple(bed.members)
         recorder.note(FACTS, Type.INFO, "node.watched", "", {"nodes": list(bed.members)})
         try:
@@ -417,8 +417,8 @@ async def _record_view(bed: Testbed, recorder: Recorder, name: str) -> None:
     """Record the status reported by a node, and the known state of the leader in it."""
     asked_ns = time.monotonic_ns() - recorder.began_ns
     gone_ms = {other: bed.gone_ms(other) for other in bed.members}
-    shut_ms = {other: bed.shut_ms(name, other) for other in bed.members}
-    is_late = bed.is_late
+    shut_ms = {other: bed.network.shut_ms(name, other) for other in bed.members}
+    is_late = bed.network.is_late
     view = await bed.view(name)
     if view is None:
         return
@@ -437,7 +437,7 @@ async def _record_view(bed: Testbed, recorder: Recorder, name: str) -> None:
         "cluster_id": view.cluster_id,
         "gone_ms": gone_ms.get(view.leader or "", 0),
         "shut_ms": shut_ms.get(view.leader or "", 0),
-        "late": is_late or bed.is_late,
+        "late": is_late or bed.network.is_late,
     }
     recorder.note(FACTS, Type.INFO, "node.view", name, value)
 

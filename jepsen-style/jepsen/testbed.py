@@ -2,10 +2,6 @@
 
 A nemesis decides which faults occur, and checkers verify the results.
 
-Every connection from one node to another has its own link, because each node opens its own
-connection to each peer. Without it, a node sends on the peer's connection, so each direction has two
-streams (`streams`). The address of a link does not affect the peer's identity. Every *slot* of clients has its own link to every node.
-
 The folder of a testbed contains `nodes/` (settings and data), `disks/` (files of the disk shim),
 `logs/` (the output of each node), and `clocks/` (the time of each node).
 """
@@ -19,9 +15,8 @@ import shutil
 import signal
 import sys
 import time
-import tomllib
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
@@ -29,16 +24,16 @@ from typing import IO, Final
 import aiohttp
 import msgspec
 
-import coterie
 from coterie.config.values import Address
 from coterie.launcher import processes
-from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, as_toml
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, agreed_leader
+from jepsen.network import Network, since_ms
 from jepsen.ports import claimed_ports
 from jepsen.preload.clock import NodeClock, clear_after
 from jepsen.preload.disk import NodeDisk
 from jepsen.progress import STILL_S, Progress, until
 from jepsen.system import COTERIE, System
-from jepsen.toxiproxy import Link, Server, Stream
+from jepsen.toxiproxy import Server
 
 SETTINGS: Final[Mapping[str, object]] = {
     # Frequent snapshots, because they are rare in normal operation.
@@ -64,11 +59,7 @@ _STATUS_S: Final = 1.5
 _READ_S: Final = 4.0
 """Longer than the request timeout of a node (see the settings)."""
 
-_LATE_NS: Final = 3_000_000_000
-"""Delayed data may still arrive for this time after the end of a fault."""
-
 _LINES_KEPT: Final = 400
-_BOTH: Final[tuple[Stream, ...]] = ("upstream", "downstream")
 
 
 class NoLeaderError(Exception):
@@ -184,12 +175,10 @@ class Testbed(LocalCluster):
 
     Attributes:
         members: all nodes, also those in `outside`, which do not belong to the cluster now.
-        peers: links between nodes by (source, target).
-        clients: links of clients by (slot, node).
+        network: the links between the nodes, and those of the clients.
         ends: ended processes, in order.
         complaints: (node, log line) that a correct node never writes.
         disks: the simulated disks by node, if the shim is loaded.
-        moved: nodes that may listen at another address, where they are reached without links.
         later: the folder of a later version. upgraded: nodes that use it from their next start.
     """
 
@@ -216,25 +205,20 @@ class Testbed(LocalCluster):
         ]
         super().__init__(folder / "nodes", members, on_line=self._on_line, on_end=self._ended)
         self.root = folder
-        self.slots = slots
         self.equipment = frozenset(equipment)
         self.later: Path | None = None
         self.upgraded: set[str] = set()
         self.system = system
+        self.program = system.arguments
         self.progress = Progress()
         self.watch = Watch()
         self.ends: list[End] = []
         self.complaints: list[tuple[str, str]] = []
         self.outside: set[str] = set()
-        self.paused: set[str] = set()
         self.held: set[str] = set()
-        self.moved: set[str] = set()
         self._stopping: set[str] = set()
-        # Since when a node is stopped or suspended, or a stream is closed (`time.monotonic_ns`).
+        # Since when a node is stopped or suspended (`time.monotonic_ns`).
         self._gone_ns: dict[str, int] = {}
-        self._shut_ns: dict[tuple[str, Stream], int] = {}
-        self._poisoned: set[str] = set()
-        self._late_until_ns = 0
         self._aborted: set[str] = set()
         self._settings_of_all = {**SETTINGS, **(settings or {})}
         self._excused: dict[str, set[int]] = {name: set() for name in self.members}
@@ -243,27 +227,13 @@ class Testbed(LocalCluster):
         }
         self._logs: dict[str, IO[str]] = {}
         self._http: aiohttp.ClientSession | None = None
-        self._proxies = asyncio.Lock()
-        self._touched: set[str] = set()
         self.shim = shim if "shim" in self.equipment else None
         self.faketime = faketime if "faketime" in self.equipment else None
         self.disks = {
             name: NodeDisk(self.folder / name, folder / "disks" / name) for name in self.members
         }
         self.clocks = {name: NodeClock(folder / "clocks" / name) for name in self.members}
-        self.peers = {
-            (source, target): server.link(
-                f"{source}-{target}", self.members[target].listen, port=ports.pop()
-            )
-            for source in self.members
-            for target in self.members
-            if source != target
-        }
-        self.clients = {
-            (slot, name): server.link(f"c{slot}-{name}", member.http, port=ports.pop())
-            for slot in range(slots)
-            for name, member in self.members.items()
-        }
+        self.network = Network(server, self.members, ports, slots=slots)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -275,36 +245,25 @@ class Testbed(LocalCluster):
         """Return the size of a majority."""
         return len(self.names) // 2 + 1
 
-    @property
-    def slot_endpoints(self) -> dict[str, tuple[str, ...]]:
-        """Return the base URLs of each node for all slots, through their links."""
-        return {
-            name: tuple(
-                f"http://{Address(*self.clients[slot, name].address)}" for slot in range(self.slots)
-            )
-            for name in self.members
-        }
-
     def prepare(self, *, log_level: str = "info") -> None:
         """Write the settings, with the links as proxies for the peers."""
         super().prepare(log_level=log_level)
         for name in self.members:
-            connect_to = {
-                str(self.members[target].listen): str(Address(*link.address))
-                for (source, target), link in self.peers.items()
-                if source == name
-            }
-            self.configure(name, {**self._settings_of_all, "connect_to": connect_to})
+            self.configure(name, **self._settings_of_all, connect_to=self.network.connect_to(name))
             self.disks[name].prepare()
             self.clocks[name].prepare()
 
-    def configure(self, name: str, settings: Mapping[str, object]) -> dict[str, object]:
-        """Change settings of a node for its next start, and return the previous values. None removes one."""
-        file = self._settings_file(name)
-        before = tomllib.loads(file.read_text(encoding="utf-8"))
-        after = {key: value for key, value in {**before, **settings}.items() if value is not None}
-        file.write_text(as_toml(after), encoding="utf-8")
-        return {key: before.get(key) for key in settings}
+    def environ_of(self, name: str) -> dict[str, str]:
+        """Return the environment of a node, with the preloaded libraries."""
+        environ = self._environ(name)
+        preloaded: list[str] = []
+        if self.faketime is not None:
+            preloaded.append(str(self.faketime))
+            environ |= self.clocks[name].environ()
+        if self.shim is not None:
+            preloaded.append(str(self.shim))
+            environ |= self.disks[name].environ()
+        return environ | {"LD_PRELOAD": " ".join(preloaded)} if preloaded else environ
 
     async def start(self, *names: str) -> None:
         """Start the given nodes, or all of the cluster; running ones are ignored."""
@@ -314,22 +273,9 @@ class Testbed(LocalCluster):
                 await self.terminate(name)
             if name in self.running:
                 continue
-            process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                *self.system.arguments,
-                "--config",
-                str(self._settings_file(name)),
-                env=self._environ(name),
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
-                process_group=0,
-                preexec_fn=processes.dies_with_parent(),
-            )
+            await super().start(name)
             self._excused[name].clear()
             self._gone_ns.pop(name, None)
-            self._processes[name] = process
-            self._watchers[name] = asyncio.create_task(self._watch(name, process))
 
     async def tool(self, *arguments: str) -> None:
         """Run a command of the system under test.
@@ -341,7 +287,7 @@ class Testbed(LocalCluster):
             sys.executable,
             *self.system.arguments[:-1],
             *arguments,
-            env=self._environ(self.names[0], preloads=False),
+            env=self._environ(self.names[0]),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -372,7 +318,7 @@ class Testbed(LocalCluster):
         """Delete the data of a stopped node."""
         # A later power loss would apply the old undo log to the new files.
         self.disks[name].lose_power()
-        shutil.rmtree(self.folder / name)
+        super().wipe(name)
 
     # Faults of processes.
 
@@ -386,13 +332,10 @@ class Testbed(LocalCluster):
         running = [name for name in names if name in self.running]
         for name in running:
             self.excuse(name, KILLED)
-            self.paused.discard(name)
             if children:
                 processes.signal_group(self.pid_of(name), signal.SIGKILL)
-            else:
-                self.signal(name, signal.SIGKILL)
-        for name in running:
-            await self.ended(name)
+        if running:
+            await self.kill(*running)
 
     async def terminate(self, name: str) -> int | None:
         """Stop a node by SIGTERM, and wait until it has ended. If it does not stop, write a stack
@@ -416,21 +359,17 @@ class Testbed(LocalCluster):
             self.signal(name, signal.SIGABRT)
             return await self.ended(name)
 
-    def pause(self, *names: str) -> None:
-        """Suspend nodes: memory and connections remain, but they do not respond."""
-        for name in names:
-            if name in self.running:
-                self.paused.add(name)
-                self.signal(name, signal.SIGSTOP)
-                self._gone_ns.setdefault(name, time.monotonic_ns())
+    def pause(self, name: str) -> None:
+        """Suspend a node, and note the time for `gone_ms`."""
+        super().pause(name)
+        if name in self.paused:
+            self._gone_ns.setdefault(name, time.monotonic_ns())
 
-    def resume(self, *names: str) -> None:
-        """Resume suspended nodes."""
-        for name in names:
-            if name in self.paused:
-                self.paused.discard(name)
-                self._gone_ns.pop(name, None)
-                self.signal(name, signal.SIGCONT)
+    def resume(self, name: str) -> None:
+        """Resume a node if it is suspended."""
+        if name in self.paused:
+            self._gone_ns.pop(name, None)
+            super().resume(name)
 
     async def heal(self) -> None:
         """End all faults of links, disks and clocks, resume suspended nodes, and start stopped
@@ -438,9 +377,9 @@ class Testbed(LocalCluster):
 
         Nodes in `held` remain stopped: the fault that holds them starts them.
         """
-        await self.repair_all()
-        self.resume(*tuple(self.paused))
+        await self.network.repair_all()
         for name in self.members:
+            self.resume(name)
             self.disks[name].reset_faults()
             self.clocks[name].reset_faults()
         await self.start(*(name for name in self.names if name not in self.held))
@@ -449,94 +388,13 @@ class Testbed(LocalCluster):
         """Accept these return codes of a node until its next start."""
         self._excused[name].update(returncodes)
 
-    # Faults of links. The calls of the library block, so they run in a thread, one at a time.
-
-    async def cut(self, *links: Link) -> None:
-        """Close the connections of links, and refuse new ones."""
-        await self._do(links, Link.cut)
-        self._close(links, _BOTH)
-
-    async def silence(self, *links: Link, stream: Stream | None = None) -> None:
-        """Drop the data of one or both streams while connections stay open."""
-        streams = _BOTH if stream is None else (stream,)
-
-        def drop(link: Link) -> None:
-            for one in streams:
-                link.silence(one)
-
-        await self._do(links, drop)
-        self._close(links, streams)
-
-    async def poison(self, kind: str, *links: Link, stream: Stream, **attributes: int) -> None:
-        """Add a toxic of any type."""
-        self._poisoned |= {link.name for link in links if link in self.peers.values()}
-        await self._do(links, lambda link: link.add(kind, stream, **attributes))
-
-    async def repair(self, *links: Link) -> None:
-        """End all faults of these links."""
-        names = {link.name for link in links}
-        self._shut_ns = {key: at for key, at in self._shut_ns.items() if key[0] not in names}
-        await self._apart(links, Link.heal)
-        self._touched -= names
-        if self._poisoned & names:
-            self._poisoned -= names
-            self._late_until_ns = time.monotonic_ns() + _LATE_NS
-
-    async def repair_all(self) -> None:
-        """End all faults of all links."""
-        links = (*self.peers.values(), *self.clients.values())
-        await self.repair(*(link for link in links if link.name in self._touched))
-
-    async def repair_clients(self) -> None:
-        """End all faults of the clients' links."""
-        await self.repair(*(link for link in self.clients.values() if link.name in self._touched))
-
-    def between(self, some: Iterable[str], others: Iterable[str]) -> list[Link]:
-        """Return all links between two groups of nodes, in both directions."""
-        others = tuple(others)
-        return [
-            self.peers[way]
-            for one in some
-            for other in others
-            for way in ((one, other), (other, one))
-        ]
-
-    def streams(self, source: str, target: str) -> list[tuple[Link, Stream]]:
-        """Return the streams on which one node can send to another one."""
-        return [
-            (self.peers[source, target], "upstream"),
-            (self.peers[target, source], "downstream"),
-        ]
-
     # State.
-
-    def link_of(self, slot: int, node: str) -> Link:
-        """Return the link of a slot to a node."""
-        return self.clients[slot, node]
-
-    def pid_of(self, name: str) -> int:
-        """Return the process id of a node, or the last one it had."""
-        return self._processes[name].pid
 
     def gone_ms(self, name: str) -> int:
         """Return for how long a node has certainly been stopped or suspended; 0 if it may be
         running.
         """
-        return _since_ms(self._gone_ns.get(name))
-
-    def shut_ms(self, one: str, other: str) -> int:
-        """Return for how long at least one direction between two nodes has certainly been blocked; else 0."""
-        if one == other or self.moved & {one, other}:
-            return 0
-        return max(
-            min(_since_ms(self._shut_ns.get((link.name, stream))) for link, stream in streams)
-            for streams in (self.streams(one, other), self.streams(other, one))
-        )
-
-    @property
-    def is_late(self) -> bool:
-        """Return whether messages between nodes may be delayed."""
-        return bool(self._poisoned) or time.monotonic_ns() < self._late_until_ns
+        return since_ms(self._gone_ns.get(name))
 
     async def is_ready(self, name: str) -> bool | None:
         """Return the status of a node's `/readyz`; None without a valid response."""
@@ -635,13 +493,7 @@ class Testbed(LocalCluster):
             down = [str(end) for end in self.ends[-5:] if end.node not in self.running]
             assert set(self.names) <= set(self.running), f"not all nodes are running: {down}"
             views = await self.views()
-            leaders = {view.leader for view in views.values()}
-            return (
-                len(views) == len(self.names)
-                and all(view.ready for view in views.values())
-                and len(leaders) == 1
-                and None not in leaders
-            )
+            return agreed_leader(views.get(name) for name in self.names) is not None
 
         await until(served, "every node is ready", still_s=still_s, moved=self.progress)
         return time.monotonic() - began_s
@@ -661,15 +513,6 @@ class Testbed(LocalCluster):
             return views if is_level and len(views) == len(self.names) else None
 
         return await until(level, "all nodes at one position", still_s=still_s, moved=self.progress)
-
-    async def metrics(self, name: str) -> str:
-        """Return the metrics of a node; empty if it does not respond."""
-        assert self._http is not None, "the testbed is not open"
-        try:
-            async with self._http.get(f"{self.members[name].url}/metrics") as response:
-                return await response.text()
-        except (aiohttp.ClientError, TimeoutError, OSError):
-            return ""
 
     async def transfer(self, node: str, to: str | None = None) -> int:
         """Request a transfer of leadership at a node.
@@ -733,53 +576,18 @@ class Testbed(LocalCluster):
             for disk in self.disks.values():
                 disk.close()
 
-    async def _do(self, links: Sequence[Link], what: Callable[[Link], object]) -> None:
-        self._touched |= {link.name for link in links}
-        await self._apart(links, what)
-
-    async def _apart(self, links: Sequence[Link], what: Callable[[Link], object]) -> None:
-        """Change links in a thread. The change is complete on return, even if cancelled; otherwise,
-        it could overwrite a later one.
-        """
-        async with self._proxies:
-            work = asyncio.create_task(asyncio.to_thread(_each, links, what))
-            try:
-                await asyncio.shield(work)
-            except asyncio.CancelledError:
-                await asyncio.wait({work})
-                raise
-
-    def _close(self, links: Iterable[Link], streams: Sequence[Stream]) -> None:
-        for link in links:
-            for stream in streams:
-                self._shut_ns.setdefault((link.name, stream), time.monotonic_ns())
-
-    def _environ(self, name: str, *, preloads: bool = True) -> dict[str, str]:
-        """Return the environment of a node: without settings of Coterie, with the import path, and
-        with the preloaded libraries.
-        """
-        kept = {key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")}
-        places = [str(Path(coterie.__file__).parents[1]), *filter(None, [kept.get("PYTHONPATH")])]
+    def _environ(self, name: str) -> dict[str, str]:
+        """Return the environment of a node or tool, with the import path of its program."""
+        environ = super().environ_of(name)
+        paths = [environ["PYTHONPATH"]]
         if name in self.upgraded:
-            places.insert(0, str(self.later))
+            paths.insert(0, str(self.later))
         if self.system is not COTERIE:
             # Other programs for nodes are in this package.
-            places.insert(0, str(Path(__file__).parents[1]))
+            paths.insert(0, str(Path(__file__).parents[1]))
         # On SIGABRT, Python writes a stack trace of every thread.
-        kept["PYTHONFAULTHANDLER"] = "1"
-        kept["PYTHONPATH"] = os.pathsep.join(places)
-        preloaded: list[str] = []
-        if not preloads:
-            return kept | dict(self.system.environ)
-        if self.faketime is not None:
-            preloaded.append(str(self.faketime))
-            kept |= self.clocks[name].environ()
-        if self.shim is not None:
-            preloaded.append(str(self.shim))
-            kept |= self.disks[name].environ()
-        if preloaded:
-            kept["LD_PRELOAD"] = " ".join(preloaded)
-        return kept | dict(self.system.environ)
+        environ |= {"PYTHONFAULTHANDLER": "1", "PYTHONPATH": os.pathsep.join(paths)}
+        return environ | dict(self.system.environ)
 
     def _on_line(self, name: str, line: str) -> None:
         self._output[name].append(line)
@@ -802,7 +610,6 @@ class Testbed(LocalCluster):
         )
 
     def _ended(self, name: str, returncode: int) -> None:
-        self.paused.discard(name)
         self._stopping.discard(name)
         self._gone_ns.setdefault(name, time.monotonic_ns())
         expected = returncode == AS_ASKED or returncode in self._excused[name]
@@ -871,12 +678,3 @@ async def opened(
             shutil.rmtree(bed.folder, ignore_errors=True)
             shutil.rmtree(folder / "disks", ignore_errors=True)
             server.clear()
-
-
-def _since_ms(began_ns: int | None) -> int:
-    return 0 if began_ns is None else (time.monotonic_ns() - began_ns) // 1_000_000
-
-
-def _each(links: Iterable[Link], what: Callable[[Link], object]) -> None:
-    for link in links:
-        what(link)

@@ -10,17 +10,16 @@ transfers the data.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
-import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
+
+from coterie.launcher.processes import dies_with_parent
 
 Address = tuple[str, int]
 Stream = Literal["upstream", "downstream"]
@@ -211,7 +210,7 @@ def _start(program: Path) -> tuple[subprocess.Popen[str], int]:
             # Ctrl-C must not stop the server before the fixtures have read it, so it has its own
             # session.
             start_new_session=True,
-            preexec_fn=_die_with_parent(),  # noqa: PLW1509 - it only calls the kernel
+            preexec_fn=dies_with_parent(),  # noqa: PLW1509 - it only calls the kernel
         )
         if _answers(process, port):
             return process, port
@@ -233,25 +232,6 @@ def _answers(process: subprocess.Popen[str], port: int) -> bool:
             # The server does not signal that it is ready, so poll the port.
             time.sleep(0.01)
     return False
-
-
-def _die_with_parent() -> Any:
-    """Return a function for the child process to call between fork and exec, or None if the kernel
-    does not support it.
-    """
-    if sys.platform != "linux":
-        return None
-    # Load the library before the fork, because the child must not use the loader's locks.
-    prctl = ctypes.CDLL(None, use_errno=True).prctl
-    parent = os.getpid()
-    pr_set_pdeathsig = 1
-
-    def in_child() -> None:
-        prctl(pr_set_pdeathsig, signal.SIGKILL)
-        if os.getppid() != parent:
-            os._exit(1)
-
-    return in_child
 
 
 def _free_port() -> int:

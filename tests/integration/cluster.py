@@ -16,7 +16,6 @@ import re
 import shutil
 import signal
 import time
-import tomllib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -30,11 +29,12 @@ from coterie.client.rpc.retry import Policy, path_of
 from coterie.config.values import Address
 from coterie.errors import CoterieError
 from coterie.launcher import processes
-from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, as_toml
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, agreed_leader
+from jepsen.network import Network
 from jepsen.ports import claimed_ports
 from jepsen.progress import STILL_S, progress, until
+from jepsen.toxiproxy import Link, Server
 from tests.cli.running import clean_environ, finish
-from tests.integration.toxiproxy import Link, Server
 
 # Timeout of a request. Much longer than under load, so that only hanging requests fail.
 CALL_S = 300.0
@@ -130,6 +130,7 @@ class Cluster(LocalCluster):
         ports: reserved ports, two for each node (also for those added later), and one for each link.
 
     Attributes:
+        network: the links between the nodes; None without toxiproxy.
         sources: folders with another version, by the name of the node; used at its next start.
     """
 
@@ -148,20 +149,12 @@ class Cluster(LocalCluster):
         access = bool(settings.get("access"))
         super().__init__(folder, members, on_line=self._on_line, on_end=self._ended, access=access)
         self.lines: dict[str, list[str]] = {name: [] for name in NAMES}
-        self.links: dict[tuple[str, str], Link] = {}
         self.crashed: list[str] = []
         self.sources: dict[str, Path] = {}
         self._extra = dict(settings)
         self._ports = ports
-        self._paused: set[str] = set()
         self._http: aiohttp.ClientSession | None = None
-        if server is not None:
-            for source, target in _pairs():
-                self.links[source, target] = server.link(
-                    f"{folder.name} {source}-{target}",
-                    self.members[target].listen,
-                    port=ports.pop(),
-                )
+        self.network = server and Network(server, self.members, ports, prefix=f"{folder.name} ")
 
     async def __aenter__(self) -> Cluster:
         self._http = aiohttp.ClientSession(
@@ -193,20 +186,17 @@ class Cluster(LocalCluster):
         """Write the settings, with the addresses of links if there are any."""
         super().prepare(log_level=log_level)
         for name in self.members:
-            self.configure(name)
-
-    def configure(self, name: str, **settings: object) -> None:
-        """Change settings of a node; they apply from its next start on."""
-        file = self.folder / f"{name}.toml"
-        table = tomllib.loads(file.read_text(encoding="utf-8")) | self._extra | settings
-        for (source, target), link in self.links.items():
-            if source == name and table.get("bootstrap") and self.sources.get(name):
+            self.configure(name, **self._extra)
+            if self.network is None:
+                continue
+            proxies = self.network.connect_to(name)
+            if name in self.sources:
                 # Release 0.2.0 has no connect_to.
-                table["peers"][target] = str(Address(*link.address))
-            elif source == name:
-                proxies = table.setdefault("connect_to", {})
-                proxies.setdefault(str(self.members[target].listen), str(Address(*link.address)))
-        file.write_text(as_toml(table), encoding="utf-8")
+                addresses = {peer: str(member.listen) for peer, member in self.members.items()}
+                peers = {peer: proxies.get(at, at) for peer, at in addresses.items()}
+                self.configure(name, peers=peers)
+            else:
+                self.configure(name, connect_to=proxies)
 
     async def start_new(self, name: str, **settings: object) -> LocalMember:
         """Start a node with an empty data folder. It belongs to no cluster yet."""
@@ -216,7 +206,7 @@ class Cluster(LocalCluster):
         self.members[name], self.lines[name] = member, []
         file = self.folder / f"{name}.toml"
         file.write_text(self._settings(name, "info"), encoding="utf-8")
-        self.configure(name, **settings)
+        self.configure(name, **self._extra | settings)
         await self.start(name)
         return member
 
@@ -238,10 +228,6 @@ class Cluster(LocalCluster):
         async with asyncio.timeout(ENDED_S):
             return await super().ended(name)
 
-    def wipe(self, name: str) -> None:
-        """Delete the data folder of a stopped node."""
-        shutil.rmtree(self.folder / name)
-
     def environ_of(self, name: str) -> dict[str, str]:
         """Return the environment of a node, with the path of its version."""
         environ = super().environ_of(name)
@@ -261,8 +247,9 @@ class Cluster(LocalCluster):
 
     async def make_whole(self) -> None:
         """Repair all links, start all nodes, and wait until they are ready with one leader."""
-        self.heal()
-        for name in tuple(self._paused):
+        if self.network is not None:
+            await self.network.repair_all()
+        for name in tuple(self.paused):
             self.resume(name)
         down = [name for name in self.members if name not in self.running]
         if down:
@@ -276,60 +263,20 @@ class Cluster(LocalCluster):
         """Check that no node ended unexpectedly."""
         assert not self.crashed, self.crashed
 
-    def pid_of(self, name: str) -> int:
-        """Return the process of a node."""
-        return self._processes[name].pid
-
-    # Faults of nodes.
-
-    async def kill9(self, *names: str) -> None:
-        """Kill nodes with SIGKILL at the same time."""
-        for name in names:
-            self.signal(name, signal.SIGKILL)
-            self._paused.discard(name)
-        for name in names:
-            await self.ended(name)
-
-    def pause(self, name: str) -> None:
-        """Pause a node. It keeps its memory and connections."""
-        self._paused.add(name)
-        self.signal(name, signal.SIGSTOP)
-
-    def resume(self, name: str) -> None:
-        """Resume a paused node."""
-        self._paused.discard(name)
-        self.signal(name, signal.SIGCONT)
-
     # Faults of links. These need toxiproxy.
 
-    def cut(self, source: str, target: str) -> None:
+    async def cut(self, source: str, target: str) -> None:
         """Block one direction: the connection of the source breaks, and new ones are refused.
 
         The other direction works until the target misses the responses to its pings.
         """
         # The source would send on the connection that the target has opened.
-        self.links[target, source].silence("downstream")
-        self.links[source, target].cut()
+        await self.network.silence(self.network.peers[target, source], stream="downstream")
+        await self.network.cut(self.network.peers[source, target])
 
-    def isolate(self, name: str, *, silently: bool = False) -> None:
-        """Disconnect a node from all others, in both directions."""
-        for link in (link for pair, link in self.links.items() if name in pair):
-            if silently:
-                link.silence("upstream")
-                link.silence("downstream")
-            else:
-                link.cut()
-
-    def slow_down(self, *, latency_ms: int, jitter_ms: int = 0) -> None:
-        """Delay all connections."""
-        for link in self.links.values():
-            link.slow("upstream", latency_ms=latency_ms, jitter_ms=jitter_ms)
-            link.slow("downstream", latency_ms=latency_ms, jitter_ms=jitter_ms)
-
-    def heal(self) -> None:
-        """Open all links, and remove their toxics."""
-        for link in self.links.values():
-            link.heal()
+    def links_of(self, name: str) -> list[Link]:
+        """Return the links between a node and all others, in both directions."""
+        return self.network.between([name], (other for other in NAMES if other != name))
 
     # State.
 
@@ -360,10 +307,7 @@ class Cluster(LocalCluster):
             ended = [name for name in expected if name not in self.running]
             assert not ended, f"{ended} ended"
             states = await asyncio.gather(*(self.state(name) for name in expected))
-            found = [state for state in states if state is not None and state.ready]
-            leaders = {state.leader for state in found}
-            is_level = len(found) == len(expected) and len(leaders) == 1 and None not in leaders
-            return found[0] if is_level else None
+            return states[0] if agreed_leader(states) is not None else None
 
         return await until(ready, f"{expected} ready", still_s=within_s)
 
@@ -374,9 +318,8 @@ class Cluster(LocalCluster):
         async def found() -> str | None:
             self.check_none_crashed()
             states = await asyncio.gather(*(self.state(name) for name in names))
-            leaders = {state.leader if state and state.ready else None for state in states}
-            leader = leaders.pop()
-            return leader if not leaders and leader in names and leader != other_than else None
+            leader = agreed_leader(states)
+            return leader if leader in names and leader != other_than else None
 
         return await until(found, f"{names} under one leader among them, not {other_than}")
 
@@ -437,7 +380,7 @@ class Cluster(LocalCluster):
 
     async def start_empty(self, *names: str) -> None:
         """Kill nodes, and start them without their data."""
-        await self.kill9(*names)
+        await self.kill(*names)
         for name in names:
             self.wipe(name)
         await self.start(*names)
@@ -580,7 +523,7 @@ async def started(
         is_founded: if False, only the settings are written, and no node runs yet.
     """
     with contextlib.ExitStack() as claims:
-        ports = claimed_ports(2 * len(NAMES) + len(_pairs()) + 2 * ADDED_MAX, claims)
+        ports = claimed_ports(2 * (len(NAMES) + ADDED_MAX) + len(NAMES) * (len(NAMES) - 1), claims)
         cluster = Cluster(folder, ports, settings=settings, server=server)
         if source is not None:
             cluster.sources = dict.fromkeys(NAMES, source)
@@ -596,17 +539,7 @@ async def started(
 
 def shared_processes() -> set[int]:
     """Return the nodes of clusters that exist longer than a test."""
-    return {
-        process.pid
-        for cluster in _clusters
-        for process in cluster._processes.values()
-        if process.returncode is None
-    }
-
-
-def _pairs() -> list[tuple[str, str]]:
-    """Return all directions between two nodes."""
-    return [(source, target) for source in NAMES for target in NAMES if source != target]
+    return {cluster.pid_of(name) for cluster in _clusters for name in cluster.running}
 
 
 def repeated(times: int, attempt: Callable[[], Awaitable[bool]]) -> Awaitable[None]:

@@ -359,7 +359,7 @@ async def leader_killed(cluster: Cluster, shell: str) -> Observations:
     leader = await cluster.leader()
     async with witness(shell, direct(cluster), "10s", works=True) as held:
         fault_ms = now_ms()
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
         await cluster.leader(*(name for name in NAMES if name != leader))
         whole_ms = now_ms()
         await _calls_go_on(held)
@@ -438,7 +438,7 @@ async def half_dead(cluster: Cluster, shell: str) -> Observations:
 async def _all_gone(cluster: Cluster, shell: str, ttl: str) -> Observations:
     async with witness(shell, direct(cluster), ttl, works=True) as held:
         fault_ms = now_ms()
-        await cluster.kill9(*NAMES)
+        await cluster.kill(*NAMES)
         if ttl == "2s":
             await asyncio.sleep(2)
         await cluster.start(*NAMES)

@@ -76,14 +76,14 @@ async def test_nodes_of_the_old_cluster_are_refused(cluster: Cluster, tmp_path: 
     job = await put(cluster, "before")
     token = await next_token(cluster, "recovered")
     await cluster.agree()
-    await cluster.kill9(*NAMES)
+    await cluster.kill(*NAMES)
     for name in NAMES:
         (cluster.folder / name).rename(tmp_path / name)
     await cluster.start()
     old = [argument for name in NAMES[:2] for argument in ("--from", str(tmp_path / name))]
     assert "writes are lost" in await cluster.succeeds("recover", *old)
     # n3 comes back with its old folder, the same address and the same secret.
-    await cluster.kill9("n3")
+    await cluster.kill("n3")
     (cluster.folder / "n3").rename(tmp_path / "new")
     (tmp_path / "n3").rename(cluster.folder / "n3")
     await cluster.start("n3")
@@ -98,7 +98,7 @@ async def test_nodes_of_the_old_cluster_are_refused(cluster: Cluster, tmp_path: 
         return any("refused" in line for line in cluster.lines["n3"])
 
     await until(is_refused, "n3 refused")
-    await cluster.kill9("n3")
+    await cluster.kill("n3")
     (cluster.folder / "n3").rename(tmp_path / "n3")
     (tmp_path / "new").rename(cluster.folder / "n3")
     await cluster.start("n3")
@@ -119,7 +119,7 @@ async def test_a_killed_node_and_a_damaged_file(cluster: Cluster, tmp_path: Path
             return any(tmp_path.iterdir())
 
         await until(has_begun, "the temporary file")
-        await cluster.kill9("n2")
+        await cluster.kill("n2")
         _, err = await process.communicate()
         assert (process.returncode, err) == (0, b"")
     assert [path.name for path in tmp_path.iterdir()] == ["a.backup"]

@@ -42,15 +42,9 @@ class Certified(Cluster):
             authority.cert_pem.write_to_path(authorities, append=True)
         for name in NAMES:
             self.certify(name, self.old)
-            file = self.folder / f"{name}.toml"
-            # Before the first table.
-            lines = [
-                f'tls_cert = "{name}.pem"',
-                f'tls_key = "{name}.key"',
-                'tls_ca = "authorities.pem"',
-                file.read_text(encoding="utf-8"),
-            ]
-            file.write_text("\n".join(lines), encoding="utf-8")
+            self.configure(
+                name, tls_cert=f"{name}.pem", tls_key=f"{name}.key", tls_ca=authorities.name
+            )
 
     def certify(
         self, name: str, authority: trustme.CA, *, until: dt.datetime | None = None
@@ -76,7 +70,7 @@ async def test_replace_certificates_node_by_node(cluster: Certified) -> None:
     """With another authority, under load."""
     async with Load(cluster, clients=6, locks=3) as load:
         for name in NAMES:
-            await cluster.kill9(name)
+            await cluster.kill(name)
             cluster.certify(name, cluster.new)
             await cluster.start(name)
             await cluster.until_ready(name)
@@ -87,7 +81,7 @@ async def test_a_node_with_an_expired_certificate_is_refused(cluster: Certified)
     """It has no leader. The other nodes log the reason, and accept it with a valid certificate."""
     _, (outside, other) = await cluster.roles()
     session = await cluster.open_session(other)
-    await cluster.kill9(outside)
+    await cluster.kill(outside)
     cluster.certify(outside, cluster.new, until=AGES_AGO)
     logged = len(cluster.lines[other])
     await cluster.start(outside)
@@ -99,7 +93,7 @@ async def test_a_node_with_an_expired_certificate_is_refused(cluster: Certified)
     token = await cluster.granted(other, "outside", session)
     state = await cluster.see(outside)
     assert (state.leader, state.ready) == (None, False)
-    await cluster.kill9(outside)
+    await cluster.kill(outside)
     cluster.certify(outside, cluster.new)
     await cluster.start(outside)
     await cluster.agree()
@@ -109,7 +103,7 @@ async def test_a_node_with_an_expired_certificate_is_refused(cluster: Certified)
 async def test_replace_expired_certificates_without_a_restart(cluster: Certified) -> None:
     """Restarted nodes find no leader until there are new files."""
     for name in NAMES:
-        await cluster.kill9(name)
+        await cluster.kill(name)
         cluster.certify(name, cluster.new, until=AGES_AGO)
         await cluster.start(name)
     for name in NAMES:

@@ -95,14 +95,14 @@ async def test_repeats_after_the_leader_was_killed(
     by_leader, by_follower = Scenario(cluster, "by-leader"), Scenario(cluster, "by-follower")
     await by_leader.begin(leader)
     await by_follower.begin(asked)
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     for node in (asked, other):
         await by_leader.again(node)
         await by_follower.again(node)
     await by_leader.other_bodies(other)
     await cluster.start(leader)
     await cluster.until_ready()
-    await cluster.kill9(asked)
+    await cluster.kill(asked)
     await by_follower.again(leader)
     await by_follower.other_bodies(leader)
 
@@ -114,7 +114,7 @@ async def test_repeats_after_all_nodes_were_killed(
     scenario = Scenario(cluster, "from-snapshots")
     await scenario.begin("n1")
     await fill(cluster, "n2")
-    await cluster.kill9(*NAMES)
+    await cluster.kill(*NAMES)
     await cluster.start()
     await cluster.until_ready()
     for node in NAMES:
@@ -125,7 +125,7 @@ async def test_repeats_after_all_nodes_were_killed(
 async def test_repeats_at_a_node_that_loaded_a_snapshot(cluster: Cluster) -> None:
     """It was down when the requests were executed."""
     _, (away, other) = await cluster.roles()
-    await cluster.kill9(away)
+    await cluster.kill(away)
     scenario = Scenario(cluster, "away")
     await scenario.begin(other)
     await fill(cluster, other)
@@ -188,7 +188,7 @@ async def test_a_wait_survives_the_death_of_its_node(cluster: Cluster) -> None:
     await cluster.until_queued(second, lock, waiter)
     later = asyncio.create_task(cluster.acquire(second, lock, behind, wait="5m"))
     await cluster.until_queued(second, lock, waiter, behind)
-    await cluster.kill9(first)
+    await cluster.kill(first)
     [outcome] = await asyncio.gather(lost, return_exceptions=True)
     assert isinstance(outcome, Exception), outcome
     again = asyncio.create_task(cluster.acquire(second, lock, waiter, key=lock, wait="5m"))
@@ -213,7 +213,7 @@ async def test_a_wait_survives_the_death_of_the_leader(cluster: Cluster) -> None
     token = await cluster.granted(near, lock, holder)
     wait = asyncio.create_task(cluster.acquire(near, lock, waiter, wait="5m"))
     await cluster.until_queued(near, lock, waiter)
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     await cluster.leader(near, other)
     assert not wait.done()
     await cluster.released(other, lock, holder, token)

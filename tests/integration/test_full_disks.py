@@ -59,7 +59,7 @@ async def test_jobs_until_the_disk_is_full(folder: Path) -> None:
 
 async def test_a_node_starts_after_a_snapshot_has_filled_its_disk(folder: Path) -> None:
     async with started(folder, **SETTINGS) as cluster:
-        await cluster.kill9("n1")
+        await cluster.kill("n1")
         with pytest.raises(OSError, match="No space left"):
             (folder / "n1" / "snapshot-9-1.dump.tmp").write_bytes(bytes(32 << 20))
         await cluster.make_whole()

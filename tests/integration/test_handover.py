@@ -38,7 +38,7 @@ async def test_transfer_to_an_unknown_node(cluster: Cluster) -> None:
 async def test_transfer_to_a_dead_node(cluster: Cluster) -> None:
     """The refusal is retryable. Without a target, the other follower becomes the leader."""
     _, (dead, other) = await cluster.roles()
-    await cluster.kill9(dead)
+    await cluster.kill(dead)
     leader = await cluster.leader(*cluster.running)
 
     async def is_refused() -> bool:

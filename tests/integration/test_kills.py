@@ -29,7 +29,7 @@ async def test_kill_the_leader(cluster: Cluster) -> None:
     """While 32 clients use locks."""
     async with Load(cluster, clients=32, locks=8) as load:
         victim = await cluster.leader()
-        await cluster.kill9(victim)
+        await cluster.kill(victim)
         await load.grow(64)
         await cluster.start(victim)
         await load.grow(64)
@@ -39,7 +39,7 @@ async def test_kill_all_nodes(cluster: Cluster) -> None:
     """At the same time."""
     async with Load(cluster, clients=12, locks=3) as load:
         await load.grow(24)
-        await cluster.kill9(*cluster.members)
+        await cluster.kill(*cluster.members)
         await cluster.start()
         await load.grow(24)
 
@@ -49,7 +49,7 @@ async def test_kill_nodes_one_after_the_other(cluster: Cluster) -> None:
     """Under load."""
     async with Load(cluster, clients=12, locks=3) as load:
         for victim in NAMES * scaled(1):
-            await cluster.kill9(victim)
+            await cluster.kill(victim)
             await load.grow(6)
             await cluster.start(victim)
             await load.grow(12)
@@ -66,7 +66,7 @@ async def test_compaction_under_load(cluster: Cluster) -> None:
                 return cluster.snapshot_index(victim) >= before[victim] + 2 * SNAPSHOT_ENTRIES
 
             await until(compacted, f"two more snapshots of {victim}")
-            await cluster.kill9(victim)
+            await cluster.kill(victim)
             await load.grow(12)
             await cluster.start(victim)
             await cluster.until_ready(victim)
@@ -134,7 +134,7 @@ async def test_a_session_expires_after_its_leader_was_killed(cluster: Cluster) -
     wait = asyncio.create_task(cluster.acquire(other, lock, waiter, wait="5m"))
     renewed = await cluster.ask(near, "POST", path_of("sessions", gone, "keepalive"))
     assert renewed.status == 200, renewed
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     granted = await wait
     assert (granted.status, granted.body["session"]) == (200, waiter), granted
     assert granted.body["token"] > token
@@ -170,7 +170,7 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
         return cluster.snapshot_index(restarts) > left_at
 
     await until(is_behind, f"a snapshot of {restarts} behind {left_at}")
-    await cluster.kill9(restarts)
+    await cluster.kill(restarts)
     newest = cluster.snapshot_index(restarts)
     await cluster.start(restarts)
     await cluster.until_ready(restarts)
@@ -215,7 +215,7 @@ async def test_a_flipped_bit_in_a_journal_is_detected(
     session = await cluster.open_session(other)
     token = await cluster.granted(other, "flipped", session)
     await cluster.agree()
-    await cluster.kill9(victim)
+    await cluster.kill(victim)
     segment = max((cluster.folder / victim).glob("journal-*.seg"))
     place = _flip(segment)
     lines_before = len(cluster.lines[victim])

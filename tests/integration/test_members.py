@@ -35,7 +35,7 @@ async def test_three_become_five_and_three_again_under_load(tmp_path: Path) -> N
                 await cluster.retire(name)
                 await load.grow(12)
         assert await voters(cluster) == dict.fromkeys(("n3", "n4", "n5"), "voter")
-        await cluster.kill9("n3")
+        await cluster.kill("n3")
         await cluster.until_ready("n4", "n5")
 
 
@@ -66,7 +66,7 @@ async def test_a_node_that_has_lost_its_data_is_replaced(tmp_path: Path) -> None
         await cluster.start_empty(lost)
         await cluster.until_ready(*NAMES)
         assert await cluster.holders(lost, "orders") == [(session, token)]
-        await cluster.kill9(other)
+        await cluster.kill(other)
         await cluster.until_ready(leader, lost)
 
 
@@ -74,7 +74,7 @@ async def test_wiped_nodes_found_no_cluster(tmp_path: Path) -> None:
     """Two of three disks are lost: tokens would start again at 1."""
     async with started(tmp_path / "cluster") as cluster:
         await cluster.granted("n1", "orders", await cluster.open_session("n1"))
-        await cluster.kill9(*NAMES)
+        await cluster.kill(*NAMES)
         for name in ("n2", "n3"):
             cluster.wipe(name)
         await cluster.start("n2", "n3")
@@ -93,12 +93,12 @@ async def test_an_old_copy_of_a_data_folder_is_refused(tmp_path: Path) -> None:
         session = await cluster.open_session("n1")
         _, (name, _) = await cluster.roles()
         data, copy = cluster.folder / name, tmp_path / "copy"
-        await cluster.kill9(name)
+        await cluster.kill(name)
         shutil.copytree(data, copy)
         await cluster.start(name)
         await cluster.until_ready(*NAMES)
         token = await cluster.granted(name, "orders", session)
-        await cluster.kill9(*NAMES)
+        await cluster.kill(*NAMES)
         cluster.wipe(name)
         shutil.copytree(copy, data)
         await cluster.start()

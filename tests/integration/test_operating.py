@@ -36,7 +36,7 @@ async def served(cluster: Cluster, name: str, path: str) -> Reply:
 async def test_a_restarted_node_is_ready_when_it_has_caught_up(cluster: Cluster) -> None:
     """Not as soon as it has found the leader."""
     leader, (restarted, _) = await cluster.roles()
-    await cluster.kill9(restarted)
+    await cluster.kill(restarted)
     body = {"body": "x" * 60_000}
     jobs = [cluster.ask(leader, "POST", "/v1/tubes/t/jobs", body) for _ in range(400)]
     committed = max(reply.index for reply in await asyncio.gather(*jobs))
@@ -48,7 +48,7 @@ async def test_a_restarted_node_is_ready_when_it_has_caught_up(cluster: Cluster)
 async def test_a_node_without_state_refuses_stale_reads(cluster: Cluster) -> None:
     """Before it has found a leader, a restarted node does not know which entries are committed."""
     await cluster.open_session("n1")
-    await cluster.kill9(*cluster.members)
+    await cluster.kill(*cluster.members)
     await cluster.start("n2")
     await served(cluster, "n2", "/livez")
     reply = await cluster.get("n2", "/v1/sessions?consistency=stale")
@@ -76,16 +76,16 @@ async def test_replace_the_secret_under_load(cluster: Cluster) -> None:
                 cluster.signal(name, signal.SIGHUP)
             for name in cluster.members:
                 await until_logged(cluster, name, "secrets loaded", after=logged[name])
-            await cluster.kill9(restarted)
+            await cluster.kill(restarted)
             await cluster.start(restarted)
             await cluster.until_ready(restarted)
             await load.grow(12)
-    await cluster.kill9("n1")
+    await cluster.kill("n1")
     file.write_text(old, encoding="ascii")
     before = len(cluster.lines["n2"])
     await cluster.start("n1")
     await until_logged(cluster, "n2", "does not know the secret", after=before)
-    await cluster.kill9("n1")
+    await cluster.kill("n1")
     file.write_text(new, encoding="ascii")
 
 

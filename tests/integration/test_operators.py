@@ -141,13 +141,13 @@ async def test_a_restore_on_each_machine(cluster: Cluster, tmp_path: Path) -> No
 
 async def test_a_node_that_missed_a_replacement_votes_for_the_new_node(cluster: Cluster) -> None:
     """Neither its log nor its settings name that node."""
-    await cluster.kill9("n3")
+    await cluster.kill("n3")
     await cluster.leader("n1", "n2")
     listen = str((await cluster.start_new("n4")).listen)
     await cluster.succeeds("members", "replace", "n1", "--by", "n4", listen, at=["n2"])
     await cluster.leader("n2", "n4")
     token = await next_token(cluster, "n4")
-    await cluster.kill9("n1", "n2")
+    await cluster.kill("n1", "n2")
     await cluster.start("n3")
     await cluster.leader("n3", "n4")
     assert await next_token(cluster, "n3") > token
@@ -172,7 +172,7 @@ async def test_a_node_is_added_again_at_another_address(cluster: Cluster) -> Non
     await cluster.start_empty("n3")
     await add(cluster, "n3")
     for name, other in (("n1", "n2"), ("n2", "n1")):
-        await cluster.kill9(name)
+        await cluster.kill(name)
         await cluster.leader(other, "n3")
         await cluster.start(name)
         await cluster.until_ready()
@@ -189,7 +189,7 @@ async def test_all_nodes_move_with_their_data(cluster: Cluster) -> None:
         if name == "n2":
             await cluster.succeeds(*update)
     await cluster.agree()
-    await cluster.kill9(*NAMES)
+    await cluster.kill(*NAMES)
     await cluster.start("n2", "n3")
     await cluster.leader("n2", "n3")
     assert await next_token(cluster, "n2") > token
@@ -201,13 +201,13 @@ async def test_all_nodes_move_with_their_data(cluster: Cluster) -> None:
 async def test_a_removal_without_a_majority_is_not_acknowledged(cluster: Cluster) -> None:
     """The next leader may take it back."""
     leader, (removed, other) = await cluster.roles()
-    await cluster.kill9(removed, other)
+    await cluster.kill(removed, other)
     # A command would start too late: the leader steps down within a second.
     reply = await cluster.ask(leader, "DELETE", f"/v1/cluster/members/{removed}")
     assert reply.status >= 400, reply
     code, out, _ = await cluster.run("members", "remove", removed, "--timeout", "2s")
     assert (code != 0, out) == (True, "")
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     await cluster.start(removed, other)
     await cluster.leader(removed, other)
     assert sorted((await cluster.see(other)).voters) == list(NAMES)
@@ -233,7 +233,7 @@ def copy_of_running(cluster: Cluster, name: str) -> Path:
 
 async def put_back(cluster: Cluster, name: str, copy: Path) -> None:
     """Restart a node with a copy."""
-    await cluster.kill9(name)
+    await cluster.kill(name)
     cluster.wipe(name)
     copy.rename(cluster.folder / name)
     await cluster.start(name)
@@ -259,10 +259,10 @@ async def test_a_copy_of_a_running_node_is_refused(cluster: Cluster, witness: st
 
     await until(has_evidence, f"the position of {name} at {follower}")
     gone = follower if witness == "leader" else leader
-    await cluster.kill9(gone)
+    await cluster.kill(gone)
     await put_back(cluster, name, copy)
     assert await cluster.ended(name) == OLD_COPY
-    await cluster.kill9(*cluster.running)
+    await cluster.kill(*cluster.running)
     await cluster.start(name)
     assert await cluster.ended(name) == OLD_COPY
     assert "old copy" in "".join(cluster.lines[name][-3:])
@@ -291,11 +291,11 @@ async def test_a_copy_of_the_only_voter_stops_after_its_replacement(empty: Clust
 async def test_a_copy_that_meets_no_witness_is_not_detected(cluster: Cluster) -> None:
     """A known limit: it forms a majority with a node that was down, and acknowledged writes are lost."""
     leader, (name, away) = await cluster.roles()
-    await cluster.kill9(away)
+    await cluster.kill(away)
     copy = copy_of_running(cluster, name)
     await put_jobs(cluster, leader)
     token = await next_token(cluster, leader)
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     await put_back(cluster, name, copy)
     await cluster.start(away)
     await cluster.leader(name, away)

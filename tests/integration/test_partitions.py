@@ -61,7 +61,7 @@ async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
     holds = [await hold(cluster, old, lock, first)]
     async with Reads(cluster, old, lock) as reads:
         await reads.until(lambda reply: reply.status == 200)
-        cluster.isolate(old, silently=True)
+        await cluster.network.silence(*cluster.links_of(old))
         # It may be in the log of the old leader, so the refusal must not be definite.
         key = f"{lock}/caught"
         caught = asyncio.create_task(cluster.acquire(old, f"{lock}/caught", third, key=key))
@@ -80,7 +80,7 @@ async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
         assert _holders(stale) == [(first, holds[0].token)]
         assert int(stale.headers["Coterie-Stale-Ms"]) > 0
         assert (await cluster.get(old, "/readyz")).status == 503
-        cluster.heal()
+        await cluster.network.repair_all()
         await reads.until(lambda reply: reply.status == 200)
     reads.check(holds)
 
@@ -102,7 +102,7 @@ async def test_a_leader_that_cannot_send_is_replaced(cluster: Cluster) -> None:
     old, others = await cluster.roles()
     session = await cluster.open_session(old)
     for other in others:
-        cluster.cut(old, other)
+        await cluster.cut(old, other)
     new = await cluster.leader(*others)
     token = await cluster.granted(new, lock, session)
     for reply in await asyncio.gather(
@@ -110,7 +110,7 @@ async def test_a_leader_that_cannot_send_is_replaced(cluster: Cluster) -> None:
         cluster.get(old, path_of("locks", lock)),
     ):
         assert _is_unavailable(reply), reply
-    cluster.heal()
+    await cluster.network.repair_all()
     again = await cluster.acquire(new, f"{lock}/late", session, key="mute")
     assert again.status == 200, again
     assert again.body["token"] > token
@@ -127,12 +127,12 @@ async def test_a_leader_that_receives_nothing_steps_down(cluster: Cluster) -> No
     async with Reads(cluster, old, lock) as reads:
         await reads.until(lambda reply: reply.status == 200)
         for other in others:
-            cluster.cut(other, old)
+            await cluster.cut(other, old)
         new = await cluster.leader(*others, other_than=old)
         await leave(cluster, new, holds[0])
         holds.append(await hold(cluster, new, lock, second))
         await reads.until(_is_unavailable)
-        cluster.heal()
+        await cluster.network.repair_all()
         await reads.until(lambda reply: reply.status == 200)
     reads.check(holds)
     await cluster.agree()
@@ -145,7 +145,7 @@ async def test_a_disconnected_follower_does_not_depose_the_leader(cluster: Clust
         await cluster.make_whole()
         leader, (away, other) = await cluster.roles()
         before = await cluster.see(leader)
-        cluster.isolate(away)
+        await cluster.network.cut(*cluster.links_of(away))
 
         async def is_lost() -> bool:
             return (await cluster.see(away)).leader is None
@@ -158,7 +158,7 @@ async def test_a_disconnected_follower_does_not_depose_the_leader(cluster: Clust
         reply = await cluster.get(away, path_of("sessions", session))
         assert _is_no_leader(reply)
         assert (await cluster.see(away)).term == before.term
-        cluster.heal()
+        await cluster.network.repair_all()
         after = await cluster.agree()
         return (after.leader, after.term) == (leader, before.term)
 
@@ -173,7 +173,7 @@ async def test_writes_in_a_minority(cluster: Cluster) -> None:
     lock = "minority"
     _, (minority, other) = await cluster.roles()
     session = await cluster.open_session(minority)
-    cluster.isolate(minority, silently=True)
+    await cluster.network.silence(*cluster.links_of(minority))
     names = [f"{lock}/{number}" for number in range(8)]
     # Immediately, while it still knows a leader.
     asked = [cluster.acquire(minority, name, session, key=name) for name in names[:4]]
@@ -184,7 +184,7 @@ async def test_writes_in_a_minority(cluster: Cluster) -> None:
     for reply in replies:
         assert _is_unavailable(reply), reply
     assert all(_is_no_leader(reply) and reply.body["definite"] for reply in replies[4:]), replies
-    cluster.heal()
+    await cluster.network.repair_all()
     await cluster.agree()
     for name, reply in zip(names, replies, strict=True):
         held = await cluster.holders(other, name)
@@ -209,7 +209,7 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
         leader, (half, other) = await cluster.roles()
         before = await cluster.see(leader)
         pair = (half, leader) if way == "to the leader" else (leader, half)
-        cluster.cut(*pair)
+        await cluster.cut(*pair)
         session = await cluster.open_session(leader)
         # Without new entries, its log is current, but it must not get any votes.
         reply = await cluster.acquire(half, f"{lock}/{session}", session, key=session)
@@ -219,7 +219,7 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
         async with Load(cluster, clients=4, locks=2, asked=(leader, other)) as load:
             await load.grow(20)
             after = await cluster.see(leader)
-            cluster.heal()
+            await cluster.network.repair_all()
         again = await cluster.acquire(other, f"{lock}/{session}", session, key=session)
         assert again.status == 200, again
         return (after.leader, after.term) == (leader, before.term)
@@ -234,8 +234,8 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
         await cluster.make_whole()
         leader, (apart, bridge) = await cluster.roles()
         before = await cluster.see(leader)
-        cluster.cut(leader, apart)
-        cluster.cut(apart, leader)
+        await cluster.cut(leader, apart)
+        await cluster.cut(apart, leader)
         # It requests votes with a current log, but the third node has a leader.
         reply = await cluster.get(apart, "/v1/locks/anything")
         if reply.status == 200:
@@ -244,7 +244,7 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
         async with Load(cluster, clients=4, locks=2, asked=(leader, bridge)) as load:
             await load.grow(20)
             after = await cluster.see(leader)
-            cluster.heal()
+            await cluster.network.repair_all()
         return (after.leader, after.term) == (leader, before.term)
 
     await repeated(3, attempt)
@@ -256,7 +256,7 @@ async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> N
     session = await cluster.open_session("n1")
     held = await hold(cluster, "n1", lock, session)
     for source, target in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
-        cluster.cut(source, target)
+        await cluster.cut(source, target)
 
     async def is_leaderless() -> bool:
         states = [await cluster.see(name) for name in NAMES]
@@ -267,7 +267,7 @@ async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> N
     reads = [cluster.get(name, path_of("locks", lock)) for name in NAMES]
     for reply in await asyncio.gather(*asked, *reads):
         assert _is_unavailable(reply), reply
-    cluster.heal()
+    await cluster.network.repair_all()
     await cluster.leader()
     for name in NAMES:
         assert await cluster.holders(name, lock) == [(session, held.token)]
@@ -302,10 +302,12 @@ async def test_a_lost_response_is_repeated_by_another_node(
 
 async def test_slow_connections(cluster: Cluster) -> None:
     """With delays of 30 to 70 ms in each direction."""
-    cluster.slow_down(latency_ms=50, jitter_ms=20)
+    links = cluster.network.peers.values()
+    for stream in ("upstream", "downstream"):
+        await cluster.network.add_toxic("latency", *links, stream=stream, latency=50, jitter=20)
     async with Load(cluster, clients=6, locks=3) as load:
         await load.grow(12)
-        cluster.heal()
+        await cluster.network.repair_all()
 
 
 async def test_a_snapshot_over_a_slow_connection(cluster: Cluster) -> None:
@@ -315,7 +317,7 @@ async def test_a_snapshot_over_a_slow_connection(cluster: Cluster) -> None:
     log.
     """
     leader, (behind, other) = await cluster.roles()
-    cluster.isolate(behind)
+    await cluster.network.cut(*cluster.links_of(behind))
     missed = (await cluster.see(behind)).applied
     meta = {"filling": "x" * 4_000}
     for _ in range(10):
@@ -332,17 +334,17 @@ async def test_a_snapshot_over_a_slow_connection(cluster: Cluster) -> None:
             return all(cluster.snapshot_index(name) > missed + 2 for name in (leader, other))
 
         await until(compacted, "logs without what the follower missed")
-        cluster.heal()
-        for source in (leader, other):
-            # KB/s: about a second for the data of the sessions.
-            cluster.links[source, behind].add("bandwidth", "upstream", rate=500)
+        await cluster.network.repair_all()
+        links = [cluster.network.peers[source, behind] for source in (leader, other)]
+        # KB/s: about a second for the data of the sessions.
+        await cluster.network.add_toxic("bandwidth", *links, stream="upstream", rate=500)
 
         async def caught_up() -> bool:
             return (await cluster.see(behind)).applied > missed + 2
 
         await until(caught_up, f"{behind} with a snapshot")
         await load.grow(10)
-        cluster.heal()
+        await cluster.network.repair_all()
     # This is the received snapshot, because the follower lacked its first entries.
     assert cluster.snapshot_index(behind) > missed + 2
 

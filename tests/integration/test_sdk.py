@@ -54,7 +54,7 @@ async def test_locks_survive_the_death_of_the_leader(cluster: Cluster) -> None:
 
         await until(begun, "three increments")
         leader = await cluster.leader()
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
         await working
         await cluster.start(leader)
     assert count == 12
@@ -151,7 +151,7 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
                 proxies.break_off()
             if at == 20:
                 leader = await cluster.leader()
-                await cluster.kill9(leader)
+                await cluster.kill(leader)
             if at == 50:
                 await cluster.start(leader)
         await until(is_received, "the last grant")

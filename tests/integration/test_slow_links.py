@@ -26,7 +26,7 @@ async def catch_up(
     cluster: Cluster, behind: str, *, size_mb: int, mbit_per_s: int, pause_s: float = 0.0
 ) -> None:
     """Let a follower miss a snapshot, and receive it over links with a latency of 70 ms."""
-    await cluster.kill9(behind)
+    await cluster.kill(behind)
     leader = await cluster.leader(*cluster.running, other_than=behind)
 
     async def has_snapshot() -> bool:
@@ -38,10 +38,9 @@ async def catch_up(
     for _ in range(size_mb):
         await put(cluster, leader)
     await until(has_snapshot, "a snapshot")
-    for (source, target), link in cluster.links.items():
-        if behind in (source, target):
-            link.add("bandwidth", "upstream", rate=mbit_per_s * 125)
-            link.slow("upstream", latency_ms=70)
+    links = cluster.links_of(behind)
+    await cluster.network.add_toxic("bandwidth", *links, stream="upstream", rate=mbit_per_s * 125)
+    await cluster.network.add_toxic("latency", *links, stream="upstream", latency=70)
     await cluster.start(behind)
     await until(is_receiving, "a part of the snapshot")
     cluster.pause(behind)
@@ -60,7 +59,7 @@ async def test_a_snapshot_arrives(
     async with started(tmp_path, server=toxiproxy, snapshot_bytes=size_mb * MB) as cluster:
         await catch_up(cluster, "n3", size_mb=size_mb, mbit_per_s=mbit_per_s, pause_s=pause_s)
         leader, _ = await cluster.roles()
-        await cluster.kill9("n2" if leader == "n1" else "n1")
+        await cluster.kill("n2" if leader == "n1" else "n1")
         await put(cluster, leader)
 
 

@@ -43,7 +43,7 @@ async def test_upgrade_the_last_release_under_load_and_go_back(tmp_path: Path) -
         assert (await acquire_with_note(cluster, other)).status == 200
 
         # The earlier version stops, and its data stays valid.
-        await cluster.kill9("n3")
+        await cluster.kill("n3")
         cluster.sources["n3"] = release
         await cluster.start("n3")
         assert await cluster.ended("n3") == 65

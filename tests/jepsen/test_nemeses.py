@@ -173,6 +173,10 @@ class Others:
         self.asked: set[str] = set()
 
     @property
+    def network(self) -> Others:
+        return self
+
+    @property
     def is_late(self) -> bool:
         self._late_for -= 1
         return self._late_for >= 0

@@ -69,14 +69,14 @@ async def test_a_cut_client_link_is_cut_and_mended(bed: Testbed) -> None:
     await bed.heal()
     await bed.until_served()
     node = bed.names[0]
-    url = bed.slot_endpoints[node][0]
+    url = bed.network.slot_endpoints[node][0]
     async with aiohttp.ClientSession() as http:
         async with http.get(f"{url}/livez") as response:
             assert response.status == 200
-        await bed.cut(bed.link_of(0, node))
+        await bed.network.cut(bed.network.clients[0, node])
         with pytest.raises(aiohttp.ClientError):
             await http.get(f"{url}/livez")
-        await bed.repair_all()
+        await bed.network.repair_all()
         async with http.get(f"{url}/livez") as response:
             assert response.status == 200
 
@@ -87,31 +87,37 @@ async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> N
     await bed.heal()
     await bed.until_served()
     _, (near, far) = await bed.roles()
-    way, back = bed.peers[near, far], bed.peers[far, near]
+    way, back = bed.network.peers[near, far], bed.network.peers[far, near]
     assert not any(map(bed.gone_ms, bed.names))
-    assert bed.shut_ms(near, far) == 0
+    assert bed.network.shut_ms(near, far) == 0
 
     async def is_known() -> bool:
-        return bed.gone_ms(far) > 0 and bed.shut_ms(near, far) > 0
+        return bed.gone_ms(far) > 0 and bed.network.shut_ms(near, far) > 0
 
-    for do in (bed.cut, bed.silence):
+    for do in (bed.network.cut, bed.network.silence):
         bed.pause(far)
         await do(way)
-        await bed.silence(back, stream="upstream")
+        await bed.network.silence(back, stream="upstream")
         await until(is_known, "who is gone, and what is shut")
-        await bed.repair(back)
+        await bed.network.repair(back)
         # Both can send on the other connection.
-        assert (bed.gone_ms(near), bed.shut_ms(near, far), bed.shut_ms(far, near)) == (0, 0, 0)
+        assert (
+            bed.gone_ms(near),
+            bed.network.shut_ms(near, far),
+            bed.network.shut_ms(far, near),
+        ) == (0, 0, 0)
         bed.resume(far)
-        await bed.repair(way)
-        assert (bed.gone_ms(far), bed.shut_ms(near, far)) == (0, 0)
-    assert not bed.is_late
-    await bed.poison("latency", bed.link_of(0, near), stream="upstream", latency=1)
-    assert not bed.is_late
-    await bed.poison("latency", way, stream="upstream", latency=1)
-    assert bed.is_late
-    await bed.repair_all()
-    assert bed.is_late, "what was held up is still on its way"
+        await bed.network.repair(way)
+        assert (bed.gone_ms(far), bed.network.shut_ms(near, far)) == (0, 0)
+    assert not bed.network.is_late
+    await bed.network.add_toxic(
+        "latency", bed.network.clients[0, near], stream="upstream", latency=1
+    )
+    assert not bed.network.is_late
+    await bed.network.add_toxic("latency", way, stream="upstream", latency=1)
+    assert bed.network.is_late
+    await bed.network.repair_all()
+    assert bed.network.is_late, "what was held up is still on its way"
     await bed.kill9(far)
 
     async def is_gone() -> bool:

@@ -12,12 +12,15 @@ import json
 import os
 import re
 import secrets
+import shutil
 import signal
 import socket
 import sys
+import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Protocol
 
 import coterie
 from coterie.client.aio import Client
@@ -90,6 +93,22 @@ def members_on_free_ports(count: int, *, fronts: Sequence[str] = ()) -> tuple[Lo
         )
 
 
+class Readiness(Protocol):
+    """A node's view of the cluster, as far as `agreed_leader` needs it."""
+
+    @property
+    def ready(self) -> bool | None: ...
+
+    @property
+    def leader(self) -> str | None: ...
+
+
+def agreed_leader(views: Iterable[Readiness | None]) -> str | None:
+    """Return the leader if all nodes are ready and name the same one. None is a missing response."""
+    leaders = {view.leader if view is not None and view.ready else None for view in views}
+    return leaders.pop() if len(leaders) == 1 else None
+
+
 class LocalCluster:
     """The processes of a cluster on this machine. They end when this process ends.
 
@@ -99,7 +118,14 @@ class LocalCluster:
         on_line: called with a node's name and each line of its output.
         on_end: called with a node's name and return code when its process ends.
         access: the nodes require access tokens.
+
+    Attributes:
+        program: arguments for Python, before `--config`. With -P, it does not import from the working
+            directory.
+        paused: names of the suspended nodes.
     """
+
+    program: Sequence[str] = ("-P", "-m", "coterie", "serve")
 
     def __init__(
         self,
@@ -113,6 +139,7 @@ class LocalCluster:
         self._access = access
         self.folder = folder
         self.members = {member.name: member for member in members}
+        self.paused: set[str] = set()
         self._on_line = on_line
         self._on_end = on_end
         self._processes: dict[str, asyncio.subprocess.Process] = {}
@@ -169,16 +196,27 @@ class LocalCluster:
         for name in self.members:
             self._settings_file(name).write_text(self._settings(name, log_level), encoding="utf-8")
 
+    def configure(self, name: str, **settings: object) -> dict[str, object]:
+        """Change settings of a node for its next start, and return their previous values.
+
+        None removes a setting.
+        """
+        file = self._settings_file(name)
+        before = tomllib.loads(file.read_text(encoding="utf-8"))
+        after = {key: value for key, value in (before | settings).items() if value is not None}
+        file.write_text(as_toml(after), encoding="utf-8")
+        return {key: before.get(key) for key in settings}
+
+    def wipe(self, name: str) -> None:
+        """Delete the data of a stopped node."""
+        shutil.rmtree(self.folder / name)
+
     async def start(self, *names: str) -> None:
         """Start these nodes; by default, all."""
         for name in names or tuple(self.members):
             process = await asyncio.create_subprocess_exec(
                 sys.executable,
-                # Do not import from the working directory.
-                "-P",
-                "-m",
-                "coterie",
-                "serve",
+                *self.program,
                 "--config",
                 str(self._settings_file(name)),
                 env=self.environ_of(name),
@@ -192,11 +230,26 @@ class LocalCluster:
             self._processes[name] = process
             self._watchers[name] = asyncio.create_task(self._watch(name, process))
 
+    def pid_of(self, name: str) -> int:
+        """Return the process id of a node, or the last one that it had."""
+        return self._processes[name].pid
+
     def signal(self, name: str, number: int) -> None:
         """Send a signal to a node, unless it has ended."""
         process = self._processes[name]
         if process.returncode is None:
             process.send_signal(number)
+
+    def pause(self, name: str) -> None:
+        """Suspend a node, unless it has ended. Its connections stay open, but it does not respond."""
+        if name in self.running:
+            self.paused.add(name)
+            self.signal(name, signal.SIGSTOP)
+
+    def resume(self, name: str) -> None:
+        """Resume a suspended node."""
+        self.paused.discard(name)
+        self.signal(name, signal.SIGCONT)
 
     async def ended(self, name: str) -> int:
         """Wait until the process of a node ends, and return its return code."""
@@ -214,14 +267,15 @@ class LocalCluster:
             await asyncio.wait(watchers, timeout=grace_s)
         return await self.kill()
 
-    async def kill(self) -> tuple[str, ...]:
-        """Kill all running nodes, and return their names."""
-        left = self.running
-        for name in left:
+    async def kill(self, *names: str) -> tuple[str, ...]:
+        """Kill these nodes at once, by default all; return the names of those that were running."""
+        names = names or tuple(self._processes)
+        killed = tuple(name for name in names if name in self.running)
+        for name in killed:
             self.signal(name, signal.SIGKILL)
-        if self._watchers:
-            await asyncio.wait(set(self._watchers.values()))
-        return left
+        for name in names:
+            await self.ended(name)
+        return killed
 
     async def state(self, name: str) -> ClusterState | None:
         """Return a node's view of the cluster; None if it does not respond."""
@@ -267,10 +321,8 @@ class LocalCluster:
             while True:
                 self._check_running(expected)
                 states = await asyncio.gather(*(self.state(name) for name in expected))
-                found = [state for state in states if state is not None and state.ready]
-                leaders = {state.leader for state in found}
-                if len(found) == len(expected) and len(leaders) == 1 and None not in leaders:
-                    return found[0]
+                if agreed_leader(states) is not None and states[0] is not None:
+                    return states[0]
                 await asyncio.sleep(POLL_EVERY_S)
 
     def _check_running(self, names: Iterable[str]) -> None:
@@ -289,7 +341,9 @@ class LocalCluster:
                 self._on_line(name, line.decode(errors="replace"))
         if rest:
             self._on_line(name, rest.decode(errors="replace"))
-        self._on_end(name, await process.wait())
+        returncode = await process.wait()
+        self.paused.discard(name)
+        self._on_end(name, returncode)
 
     def _settings_file(self, name: str) -> Path:
         return self.folder / f"{name}.toml"

@@ -87,7 +87,6 @@ class ProcessCluster(Closing):
         self._lines: deque[tuple[int, str, str]] = deque(maxlen=LINES_KEPT)
         self._line_count = 0
         self._lock = threading.Lock()
-        self._paused: set[str] = set()
         self._sync_clients: list[SyncClient] = []
         try:
             self._local = self._portal.run(self._started(nodes))
@@ -323,8 +322,7 @@ class ProcessCluster(Closing):
         name = self._named(node)
         if name not in self.running:
             raise ValueError(f'node "{name}" is not running; running nodes: {list(self.running)}')
-        self._paused.add(name)
-        self._local.signal(name, signal.SIGSTOP)
+        self._local.pause(name)
         return name
 
     def resume(self, *nodes: str) -> None:
@@ -334,9 +332,8 @@ class ProcessCluster(Closing):
             >>> paused = coterie_cluster.pause("leader")
             >>> coterie_cluster.resume(paused)
         """
-        for name in nodes or tuple(self._paused):
-            self._paused.discard(name)
-            self._local.signal(name, signal.SIGCONT)
+        for name in nodes or tuple(self._local.paused):
+            self._local.resume(name)
 
     def make_whole(self) -> None:
         """Resume paused nodes, start stopped ones, and wait until all are ready.
@@ -398,8 +395,7 @@ class ProcessCluster(Closing):
 
     async def _end(self, name: str, number: int) -> str:
         self._local.signal(name, number)
-        if name in self._paused:
-            self.resume(name)
+        self._local.resume(name)
         await self._local.ended(name)
         return name
 
@@ -408,10 +404,9 @@ class ProcessCluster(Closing):
         try:
             async with asyncio.timeout(within_ms / 1_000):
                 while True:
-                    names = [name for name in self.running if name not in self._paused]
+                    names = [name for name in self.running if name not in self._local.paused]
                     found = await asyncio.gather(*(self._local.state(name) for name in names))
-                    leaders = {state.leader if state and state.ready else None for state in found}
-                    leader = leaders.pop() if len(leaders) == 1 else None
+                    leader = local.agreed_leader(found)
                     # The other nodes may still report a leader that has just stopped.
                     if leader is not None and leader in names:
                         return leader
@@ -419,7 +414,7 @@ class ProcessCluster(Closing):
         except TimeoutError:
             seen = [state and (state.node, state.leader, state.ready) for state in found]
             message = (
-                f"{len(self.running)} of {len(self.nodes)} nodes run, {len(self._paused)} of them "
+                f"{len(self.running)} of {len(self.nodes)} nodes run, {len(self._local.paused)} of them "
                 f"paused, and they do not agree on a leader; they report: {seen}"
             )
             raise TimeoutError(message) from None

@@ -33,21 +33,21 @@ async def paused(context: FaultContext) -> AsyncIterator[Touched]:
 async def cut_in_the_middle(context: FaultContext) -> AsyncIterator[Touched]:
     """Interrupt the connections of clients again and again, so that they use other nodes."""
     bed = context.bed
-    ways = [context.rng.choice(list(bed.clients)) for _ in range(400)]
+    ways = [context.rng.choice(list(bed.network.clients)) for _ in range(400)]
     pauses = [context.seconds(0.02, 0.4) for _ in ways]
 
     async def cut() -> None:
         for way, pause_s in zip(ways, pauses, strict=True):
-            await bed.cut(bed.clients[way])
+            await bed.network.cut(bed.network.clients[way])
             await asyncio.sleep(pause_s / 4)
-            await bed.repair(bed.clients[way])
+            await bed.network.repair(bed.network.clients[way])
             await asyncio.sleep(pause_s)
 
     try:
         async with meanwhile(cut()):
-            yield {"slots": list(range(bed.slots))}
+            yield {"slots": list(range(bed.network.slots))}
     finally:
-        await bed.repair_clients()
+        await bed.network.repair_clients()
 
 
 def sees(what: str) -> Make:
@@ -66,13 +66,16 @@ def sees(what: str) -> Make:
             case _:
                 seen = []
         links = [
-            bed.clients[slot, name] for slot in slots for name in bed.names if name not in seen
+            bed.network.clients[slot, name]
+            for slot in slots
+            for name in bed.names
+            if name not in seen
         ]
         try:
-            await bed.cut(*links)
+            await bed.network.cut(*links)
             yield {"slots": slots, "seen": seen}
         finally:
-            await bed.repair(*links)
+            await bed.network.repair(*links)
 
     return fault
 
@@ -93,7 +96,7 @@ async def minority_only(context: FaultContext) -> AsyncIterator[Touched]:
 
 def _some_slots(context: FaultContext) -> list[int]:
     """Return about half of the slots, at least one."""
-    slots = context.bed.slots
+    slots = context.bed.network.slots
     return sorted(context.rng.sample(range(slots), max(1, slots // 2)))
 
 

@@ -98,8 +98,8 @@ async def _backed_up(context: FaultContext, node: str, file: str) -> str:
     """Write a backup of a node that lacks the latest write; return the job that it must have."""
     bed = context.bed
     others = [name for name in bed.names if name != node]
-    links = bed.between([node], others)
-    await bed.cut(*links)
+    links = bed.network.between([node], others)
+    await bed.network.cut(*links)
     try:
         async with Client([bed.members[name].url for name in others], timeout_ms=60_000) as client:
             job = await client.tube("backups").put(file)
@@ -108,7 +108,7 @@ async def _backed_up(context: FaultContext, node: str, file: str) -> str:
         # A correct node refuses it while it is isolated.
         await asyncio.wait({task}, timeout=_APART_S)
     finally:
-        await bed.repair(*links)
+        await bed.network.repair(*links)
     await task
     return str(job.job)
 

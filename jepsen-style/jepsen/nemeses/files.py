@@ -157,7 +157,7 @@ async def others_have_all(bed: Testbed, nodes: Collection[str]) -> bool:
     others = [name for name in bed.names if name not in nodes]
     for _ in range(round(_LEVEL_S / 0.1)):
         # Acknowledgements of these nodes may be counted late.
-        if not bed.is_late:
+        if not bed.network.is_late:
             before = await asyncio.gather(*map(bed.view, others))
             after = await asyncio.gather(*map(bed.view, others))
             commits = [view.commit for view in before if view is not None and view.leads]
@@ -165,7 +165,7 @@ async def others_have_all(bed: Testbed, nodes: Collection[str]) -> bool:
             if (
                 len(leaders) == len(commits) == 1
                 and all(view is not None and view.applied >= commits[0] for view in after)
-                and not bed.is_late
+                and not bed.network.is_late
             ):
                 return True
         await asyncio.sleep(0.1)

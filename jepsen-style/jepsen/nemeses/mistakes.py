@@ -81,7 +81,7 @@ async def wrong_peers(context: FaultContext) -> AsyncIterator[Touched]:
     before = await _restart(context, name, peers=peers)
     await _elect_with(context, name)
     yield {"nodes": [name], "peers": peers}
-    bed.configure(name, before)
+    bed.configure(name, **before)
 
 
 @asynccontextmanager
@@ -101,11 +101,11 @@ async def moved(context: FaultContext) -> AsyncIterator[Touched]:
 
     with contextlib.ExitStack() as claims:
         (port,) = claimed_ports(1, claims)
-        bed.moved.add(name)
+        bed.network.moved.add(name)
         await move(f"{HOST}:{port}")
         yield {"nodes": [name]}
         await move(str(bed.members[name].listen))
-        bed.moved.remove(name)
+        bed.network.moved.remove(name)
 
 
 @asynccontextmanager
@@ -135,7 +135,7 @@ async def settings_again(context: FaultContext) -> AsyncIterator[Touched]:
         await check_refused(context, name)
     yield {"nodes": [name]}
     await change(context, "replace", name)
-    context.bed.configure(name, before)
+    context.bed.configure(name, **before)
 
 
 async def init_in_vain(context: FaultContext, name: str) -> None:
@@ -162,7 +162,7 @@ async def _restart(
         await bed.kill9(name, children=True)
         if is_wiped:
             bed.wipe(name)
-        before = bed.configure(name, settings)
+        before = bed.configure(name, **settings)
         await bed.start(name)
     return before
 

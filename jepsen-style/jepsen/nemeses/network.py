@@ -29,14 +29,14 @@ async def _closed(
     ways = list(links)
     silently = context.rng.random() < 0.5
     try:
-        await (context.bed.silence if silently else context.bed.cut)(*ways)
+        await (context.bed.network.silence if silently else context.bed.network.cut)(*ways)
         yield {
             **touched,
             "how": "silent" if silently else "cut",
             "links": [link.name for link in ways],
         }
     finally:
-        await context.bed.repair(*ways)
+        await context.bed.network.repair(*ways)
 
 
 @asynccontextmanager
@@ -46,20 +46,22 @@ async def _blocked(
     """Let no data pass in these directions (source, target) until the end of the block."""
     bed = context.bed
     # The source would send on the connection that the target has opened.
-    back = [bed.peers[way[::-1]] for way in ways if way[::-1] not in ways]
+    back = [bed.network.peers[way[::-1]] for way in ways if way[::-1] not in ways]
     try:
-        await bed.silence(*back, stream="downstream")
-        async with _closed(context, [bed.peers[way] for way in ways], **touched) as closed:
+        await bed.network.silence(*back, stream="downstream")
+        async with _closed(context, [bed.network.peers[way] for way in ways], **touched) as closed:
             yield closed
     finally:
-        await bed.repair(*back)
+        await bed.network.repair(*back)
 
 
 @asynccontextmanager
 async def leader_alone(context: FaultContext) -> AsyncIterator[Touched]:
     """Separate the leader from all other nodes, but not from its clients."""
     leader, others = await context.bed.roles()
-    async with _closed(context, context.bed.between([leader], others), nodes=[leader]) as touched:
+    async with _closed(
+        context, context.bed.network.between([leader], others), nodes=[leader]
+    ) as touched:
         yield touched
 
 
@@ -70,7 +72,9 @@ async def random_halves(context: FaultContext) -> AsyncIterator[Touched]:
         context.rng.randint(1, len(context.bed.names) - context.bed.majority)
     )
     majority = [name for name in context.bed.names if name not in minority]
-    async with _closed(context, context.bed.between(minority, majority), nodes=minority) as touched:
+    async with _closed(
+        context, context.bed.network.between(minority, majority), nodes=minority
+    ) as touched:
         yield touched
 
 
@@ -91,7 +95,7 @@ async def majority_ring(context: FaultContext) -> AsyncIterator[Touched]:
             for step in range(-reach, reach + 1)
             if step
         }
-    ways = [way for way in context.bed.peers if way not in open_ways]
+    ways = [way for way in context.bed.network.peers if way not in open_ways]
     async with _blocked(context, ways, ring=order) as touched:
         yield touched
 
@@ -102,7 +106,7 @@ async def bridge(context: FaultContext) -> AsyncIterator[Touched]:
     names = context.rng.sample(context.bed.names, len(context.bed.names))
     middle, rest = names[0], names[1:]
     half = len(rest) // 2
-    links = context.bed.between(rest[:half], rest[half:])
+    links = context.bed.network.between(rest[:half], rest[half:])
     async with _closed(context, links, bridge=middle, halves=[rest[:half], rest[half:]]) as touched:
         yield touched
 
@@ -114,7 +118,7 @@ def one_way(*, out: bool, of_leader: bool) -> Make:
     async def fault(context: FaultContext) -> AsyncIterator[Touched]:
         leader, others = await context.bed.roles()
         node = leader if of_leader else context.rng.choice(others)
-        ways = [way for way in context.bed.peers if node == way[0 if out else 1]]
+        ways = [way for way in context.bed.network.peers if node == way[0 if out else 1]]
         async with _blocked(context, ways, nodes=[node]) as touched:
             yield touched
 
@@ -133,7 +137,9 @@ async def one_link(context: FaultContext) -> AsyncIterator[Touched]:
 async def one_dialler(context: FaultContext) -> AsyncIterator[Touched]:
     """Let only one node of each pair connect to the other one, as a firewall does."""
     pairs = itertools.combinations(context.bed.names, 2)
-    links = [context.rng.choice(context.bed.between([one], [other])) for one, other in pairs]
+    links = [
+        context.rng.choice(context.bed.network.between([one], [other])) for one, other in pairs
+    ]
     async with _closed(context, links) as touched:
         yield touched
 
@@ -142,21 +148,23 @@ async def one_dialler(context: FaultContext) -> AsyncIterator[Touched]:
 async def flapping(context: FaultContext) -> AsyncIterator[Touched]:
     """Interrupt and restore the links of one node repeatedly."""
     node = context.rng.choice(context.bed.names)
-    links = context.bed.between([node], [name for name in context.bed.names if name != node])
+    links = context.bed.network.between(
+        [node], [name for name in context.bed.names if name != node]
+    )
     lengths = [(context.seconds(0.1, 1.5), context.seconds(0.1, 1.0)) for _ in range(100)]
 
     async def flap() -> None:
         for closed_s, open_s in lengths:
-            await context.bed.cut(*links)
+            await context.bed.network.cut(*links)
             await asyncio.sleep(closed_s)
-            await context.bed.repair(*links)
+            await context.bed.network.repair(*links)
             await asyncio.sleep(open_s)
 
     try:
         async with meanwhile(flap()):
             yield {"nodes": [node], "links": [link.name for link in links]}
     finally:
-        await context.bed.repair(*links)
+        await context.bed.network.repair(*links)
 
 
 @asynccontextmanager
@@ -167,7 +175,7 @@ async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
     bed = context.bed
     leader, others = await bed.roles()
     node = context.rng.choice(others)
-    links = [bed.peers[name, node] for name in bed.names if name != node]
+    links = [bed.network.peers[name, node] for name in bed.names if name != node]
     async with Client(
         [bed.members[name].url for name in (leader, *others)], timeout_ms=60_000
     ) as client:
@@ -181,10 +189,10 @@ async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
             async with meanwhile(write()):
                 async with isolated(context, node):
                     await context.rest(context.seconds(2.0, 4.0))
-                await bed.poison("bandwidth", *links, stream="upstream", rate=1_000)
+                await bed.network.add_toxic("bandwidth", *links, stream="upstream", rate=1_000)
                 yield {"nodes": [node]}
         finally:
-            await bed.repair(*links)
+            await bed.network.repair(*links)
             await tube.purge()
 
 
@@ -199,8 +207,8 @@ def poisoned(kind: str, ranges: dict[str, tuple[int, int]], *, share: float = 1.
     @asynccontextmanager
     async def fault(context: FaultContext) -> AsyncIterator[Touched]:
         bed = context.bed
-        everywhere = [*bed.peers.values(), *bed.clients.values()]
-        links = list(bed.peers.values()) if context.rng.random() < 0.7 else everywhere
+        everywhere = [*bed.network.peers.values(), *bed.network.clients.values()]
+        links = list(bed.network.peers.values()) if context.rng.random() < 0.7 else everywhere
         if share < 1.0:
             links = context.rng.sample(links, max(1, round(len(links) * share)))
         attributes = {name: context.rng.randint(*ends) for name, ends in ranges.items()}
@@ -209,14 +217,14 @@ def poisoned(kind: str, ranges: dict[str, tuple[int, int]], *, share: float = 1.
         )
         try:
             for stream in streams:
-                await bed.poison(kind, *links, stream=stream, **attributes)
+                await bed.network.add_toxic(kind, *links, stream=stream, **attributes)
             yield {
                 "links": "all" if links == everywhere else [link.name for link in links],
                 "streams": streams,
                 **attributes,
             }
         finally:
-            await bed.repair(*links)
+            await bed.network.repair(*links)
 
     return fault
 
@@ -234,7 +242,7 @@ def _fault(
 def isolated(context: FaultContext, *nodes: str) -> AbstractAsyncContextManager[Touched]:
     """Separate some nodes from all others; used by faults of other families."""
     others = [name for name in context.bed.names if name not in nodes]
-    return _closed(context, context.bed.between(nodes, others), nodes=list(nodes))
+    return _closed(context, context.bed.network.between(nodes, others), nodes=list(nodes))
 
 
 FAULTS = (

@@ -79,10 +79,12 @@ def paused(who: str) -> Make:
                 case _:
                     nodes = list(context.bed.names)
             try:
-                context.bed.pause(*nodes)
+                for node in nodes:
+                    context.bed.pause(node)
                 yield {"nodes": nodes}
             finally:
-                context.bed.resume(*nodes)
+                for node in nodes:
+                    context.bed.resume(node)
 
     return fault
 

@@ -96,7 +96,7 @@ async def test_no_job_is_lost_when_the_leader_is_killed(cluster: FrontCluster) -
         group.create_task(produce())
         group.create_task(work())
         await is_half.wait()
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
     assert done == Counter(put)
     assert await producer.ask("peek-ready") == "NOT_FOUND"
     for client in (at_leader, producer, worker):
@@ -117,7 +117,7 @@ async def test_waiters_are_served_after_an_election(cluster: FrontCluster) -> No
         return bool((await other.figures(f"stats-tube {tube}"))["current-waiting"])
 
     await until(waits, "a reservation that waits")
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     assert await other.ask(f"touch {job}") == "TOUCHED"
     assert await other.ask(f"release {job} 0 0") == "RELEASED"
     assert await waiting.reply() == b"RESERVED %d 4\r\nheld" % job
@@ -137,7 +137,7 @@ async def test_pipelined_puts_are_executed_once_when_the_leader_is_killed(
     for number in range(count):
         client.send("put 0 0 60 4", f"{number:4}")
     jobs = [int((await client.reply()).split()[1]) for _ in range(200)]
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     jobs += [int((await client.reply()).split()[1]) for _ in range(count - 200)]
     assert jobs == sorted(set(jobs))
     assert (await client.figures(f"stats-tube {tube}"))["current-jobs-ready"] == count
@@ -166,7 +166,7 @@ async def test_drain_mode_applies_to_one_node(cluster: FrontCluster) -> None:
     assert await draining.ask(f"delete {job}") == "DELETED"
     for client in (draining, other):
         await client.close()
-    await cluster.kill9(name)  # Otherwise, the node would refuse jobs in other tests.
+    await cluster.kill(name)  # Otherwise, the node would refuse jobs in other tests.
 
 
 async def test_greenstalk(cluster: FrontCluster) -> None:

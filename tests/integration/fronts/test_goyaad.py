@@ -97,7 +97,7 @@ async def test_no_job_is_lost_when_the_leader_is_killed(cluster: FrontCluster) -
         group.create_task(produce())
         group.create_task(consume())
         await killed.wait()
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
     assert sorted(taken) == sorted(acknowledged)
     for client in clients.values():
         await client.close()
@@ -130,7 +130,7 @@ async def test_a_job_of_a_killed_node_is_delivered_again(cluster: FrontCluster) 
         return bool(tube.body.get("waiting"))
 
     await until(parked, "a wait in the queue")
-    await cluster.kill9(follower)
+    await cluster.kill(follower)
     for name in ("a", "b"):
         await here.put(name)
     taken = [await asyncio.wait_for(here.next(60 * SECOND_NS), CALL_S) for _ in range(2)]

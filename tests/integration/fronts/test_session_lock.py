@@ -89,7 +89,7 @@ async def test_clients_in_go_while_the_leader_is_killed(cluster: FrontCluster, n
         assert process.stdout is not None
         some = [await process.stdout.readline() for _ in range(TASKS // 4)]
         killed = await cluster.leader()
-        await cluster.kill9(killed)
+        await cluster.kill(killed)
         rest, output = await process.communicate()
     finally:
         if process.returncode is None:

@@ -102,7 +102,7 @@ async def test_places_survive_the_death_of_the_leader(
         queue = Queue(cluster, session)
         before = [await queue.join(node) for node in NAMES]
         joining = [asyncio.create_task(queue.join(survivors[place % 2])) for place in range(10)]
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
         during = await asyncio.gather(*(queue.join(survivors[place % 2]) for place in range(10)))
         tokens = [*before, *await asyncio.gather(*joining), *during]
         assert sorted(map(position, tokens)) == list(range(1, 24))

@@ -20,7 +20,7 @@ async def test_all_nodes_have_all_fronts(cluster: FrontCluster) -> None:
             writer.close()
             await writer.wait_closed()
     victim = await cluster.leader()
-    await cluster.kill9(victim)
+    await cluster.kill(victim)
     await cluster.make_whole()
     for front in MODULES:
         _, writer = await asyncio.open_connection(*cluster.at(victim, front))

@@ -119,7 +119,7 @@ async def test_no_ticket_is_lost_when_the_leader_is_killed(cluster: FrontCluster
             return sum(ticket["waiters"] for ticket in reply.body["tickets"]) == 11
 
         await until(all_wait, "eleven clients wait")
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
         with pytest.raises(aiohttp.ClientError):
             await lost
         inside.remove(tickets[0])

@@ -132,7 +132,7 @@ async def test_clients_notice_no_death_of_the_leader(cluster: FrontCluster) -> N
                 return len(issued) > 20
 
             await until(enough, "tickets issued before the leader dies")
-            await cluster.kill9(leader)
+            await cluster.kill(leader)
             killed.set()
 
         async with asyncio.TaskGroup() as group:
@@ -177,7 +177,7 @@ async def test_a_session_in_go_survives_the_death_of_the_leader(cluster: FrontCl
             return any(each["Name"] == "taker" for each in sessions.values())
 
         await until(begun, "the Go client's sessions")
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     report = json.loads(await running)
     assert report["Errors"] == []
     assert report["Lost"] == 0
