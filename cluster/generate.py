@@ -317,6 +317,13 @@ class Occupied(KnownRefusal):
         if members:
             lines.append(f"    words = {tuple(members)}")
         lines += [f"    {name}: {_type_of(kind)}" for name, kind in members.items()]
+    # The refusal of a batch is that of one of its commands.
+    by_node = set(KINDS) - set(REFUSALS) - {"batch_refused"}
+    by_node = {code for code in by_node if KINDS[code].status < HTTPStatus.INTERNAL_SERVER_ERROR}
+    lines += [
+        "# Refusals that a node makes by itself. Another node may have accepted the same request.",
+        f"NODE_CODES = frozenset({sorted(by_node)})",
+    ]
     kinds = ", ".join(map(_class_of, ["not_found", *codes]))
     return "\n".join(
         [

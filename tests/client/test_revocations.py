@@ -297,3 +297,16 @@ async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
         served.node.advance(9_500)
         with pytest.raises(LockLost, match=r'not renewed for 9s: lock "x" .* \(deploy\)'):
             session.demand()
+
+
+async def test_an_offer_does_not_prevent_the_close_after_a_revocation(
+    served: ServedNode, operator: Client, session: Session
+) -> None:
+    """No task works under it."""
+    await session.issue("y", "t")
+    lock = session.lock("x")
+    await lock.acquire()
+    await revoke(operator, "locks/x")
+    await until(lambda: lock.state == "lost")
+    await session.close()
+    assert served.node.machine.sessions.get(session.id) is None

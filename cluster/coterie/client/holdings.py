@@ -706,6 +706,10 @@ class Offer(Held):
     def _renewer(self) -> LeaseRenewer:
         return self.session._renewer
 
+    def _is_used_by_others(self, user: object) -> bool:
+        # No work depends on it.
+        return False
+
     async def _issue(self) -> None:
         """Issue the ticket, or issue it again."""
         body: dict[str, object] = {"session": self.session.id, "ticket": self.ticket}

@@ -738,6 +738,44 @@ class QuotaNotFound(NotFound):
     objects: str
 
 
+# Refusals that a node makes by itself. Another node may have accepted the same request.
+NODE_CODES = frozenset(
+    [
+        "access_token_invalid",
+        "access_token_missing",
+        "already_initialized",
+        "backup_invalid",
+        "bad_request",
+        "certificate_missing",
+        "cross_site",
+        "expectation_failed",
+        "forbidden",
+        "head_too_large",
+        "init_running",
+        "last_voter",
+        "member_exists",
+        "members_changing",
+        "method_not_allowed",
+        "no_candidate",
+        "no_majority",
+        "node_not_found",
+        "nodes_not_upgraded",
+        "not_found",
+        "not_leader",
+        "pass_invalid",
+        "pass_missing",
+        "peers_differ",
+        "peers_missing",
+        "request_timeout",
+        "tokens_undecided",
+        "too_large",
+        "transfer_running",
+        "transfer_timed_out",
+        "unsupported_media_type",
+        "upgrade_not_finished",
+        "wrong_cluster",
+    ]
+)
 REFUSALS: dict[str, type[KnownRefusal]] = {
     kind.code: kind
     for kind in (

@@ -366,11 +366,12 @@ class TestDefiniteErrors:
         error = error_in(call.answered(409, {}, problem("lock_held"), 2))
         assert (error.definite, error.code) == (True, "lock_held")
 
-    def test_a_refusal_by_a_node_that_is_behind_is_not_final(self) -> None:
-        """The first attempt may have reached a node with the newer feature level."""
+    @pytest.mark.parametrize("code", ["upgrade_not_finished", "access_token_invalid", "too_large"])
+    def test_a_refusal_by_one_node_is_not_final(self, code: str) -> None:
+        """The first attempt may have reached a node with another feature level or other settings."""
         call, _ = begun()
         call.broke("lost", "reset", 1)
-        assert not error_in(call.answered(409, {}, problem("upgrade_not_finished"), 2)).definite
+        assert not error_in(call.answered(409, {}, problem(code), 2)).definite
 
     @pytest.mark.parametrize("status", [302, 403, 404, 429])
     def test_a_refusal_by_a_proxy_is_not_final(self, status: int) -> None:

@@ -28,7 +28,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from coterie.client.refusals import FAILURES, REFUSALS, Occupied, Withdrawn
+from coterie.client.refusals import FAILURES, NODE_CODES, REFUSALS, Occupied, Withdrawn
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.errors import (
     ConnectionLost,
@@ -415,10 +415,9 @@ class Call:
         if status in {408, 502, 503, 504} and (problem is None or error.retryable):
             return self._again(sent, error, _retry_after_ms(headers), now_ms)
         self._endpoints.answered(sent.endpoint, self._asked, None)
-        # Another node may have the newer level already.
-        if status >= 500 or problem is None or error.code == "upgrade_not_finished":
+        if status >= 500 or problem is None or error.code in NODE_CODES:
             return Failed(self._final(error))
-        # A refusal by the cluster is final, even after attempts with an unknown outcome: all attempts with
+        # A refusal by the state machine is final, even after attempts with an unknown outcome: all attempts with
         # the same key get the same response.
         return Failed(error)
 
