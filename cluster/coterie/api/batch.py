@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, Annotated, ClassVar
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar
 
 import msgspec
 
@@ -17,6 +17,7 @@ from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base
 from coterie.api.schema.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
+from coterie.api.schema.operations import BODY_BYTES_LIMIT, Body, Operation
 from coterie.api.tasks import Work
 from coterie.api.tickets import ClaimTicket
 
@@ -142,3 +143,54 @@ class BatchUnfit(Refusal, frozen=True, tag=152):
             f"{self.field}: is for the same object as commands[{self.other}]; an atomic batch may "
             "have one command for each object"
         )
+
+
+CallFields = Annotated[
+    dict[str, Any],
+    msgspec.Meta(
+        description="`call`: method and path, or operation id; further members: fields of its body",
+        extra_json_schema={
+            "required": ["call"],
+            "properties": {"call": {"type": "string"}},
+            "examples": [
+                {"call": "POST /v1/locks/orders/acquire", "session": "1-ab", "mode": "shared"}
+            ],
+        },
+    ),
+]
+AnyBody = Annotated[Any, msgspec.Meta(description="as in the response to the command alone")]
+
+
+class BatchBody(Body, frozen=True):
+    """Execute several commands in one step. `atomic`: all of them or none."""
+
+    commands: Annotated[
+        list[CallFields],
+        msgspec.Meta(min_length=1, max_length=limits.COMMANDS_PER_BATCH_MAX),
+    ]
+    atomic: bool = False
+
+
+class BatchResult(msgspec.Struct, frozen=True):
+    """Status and body of the response to one command."""
+
+    status: int
+    body: AnyBody
+
+
+class BatchDone(msgspec.Struct, frozen=True):
+    """The commands were executed. `answers` are in their order."""
+
+    answers: list[BatchResult]
+
+
+OPERATION = Operation(
+    method="POST",
+    path="/v1/batch",
+    summary="Run several commands in one step, optionally all or none.",
+    command=Batch,
+    body=BatchBody,
+    response=BatchDone,
+    codes=("batch_refused",),
+    body_bytes_max=BODY_BYTES_LIMIT,
+)

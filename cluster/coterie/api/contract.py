@@ -1,13 +1,24 @@
-"""All commands and outcomes of the state machine."""
+"""All commands and outcomes of the state machine, and all operations of the API."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from coterie.api import batch, indirect, revocations
+from coterie.api import batch, cluster, explain, indirect, revocations, watch
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base, levels
 from coterie.api.schema.base import Command, Outcome, declared
 
 COMMANDS: Final = declared(Command, base, *PRIMITIVES, batch, indirect, levels)
 OUTCOMES: Final = declared(Outcome, base, revocations, *PRIMITIVES, batch, levels)
+OPERATIONS: Final = (
+    *(
+        operation
+        for module in (*PRIMITIVES, watch, explain, cluster)
+        for operation in module.OPERATIONS
+    ),
+    batch.OPERATION,
+    cluster.LIVENESS,
+    cluster.READINESS,
+    cluster.METRICS,
+)

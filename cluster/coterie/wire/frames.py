@@ -15,6 +15,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from coterie.api.cluster import Storage as Storage  # noqa: PLC0414 - part of a frame
 from coterie.wire import cbor
 from coterie.wire.cbor import WireError
 
@@ -196,16 +197,6 @@ class ReadResponse(PeerMessage, frozen=True, tag=23):
 
     id: Count
     index: Count | None
-
-
-class Storage(msgspec.Struct, frozen=True):
-    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970."""
-
-    disk_bytes: Count
-    disk_free_bytes: Count
-    log_bytes: Count
-    snapshot_bytes: Count | None
-    snapshot_at_ms: Count | None
 
 
 class Status(PeerMessage, frozen=True, tag=24):

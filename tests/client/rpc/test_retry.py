@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.client.refusals import Internal, NotSupported, SessionExpired
+from coterie.client.refusals import SessionExpired
 from coterie.client.rpc.retry import (
     OVERDUE_MS_LEAST,
     Breakage,
@@ -32,7 +32,9 @@ from coterie.errors import (
     CoterieError,
     Definite,
     Indefinite,
+    Internal,
     NoLeader,
+    NotSupported,
     Overloaded,
     Refused,
     ShuttingDown,

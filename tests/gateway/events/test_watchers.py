@@ -12,10 +12,11 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.schema.levels import LEVEL
+from coterie.client.rpc.retry import path_of
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
 from coterie.gateway.events.watchers import NOTIFY_EVERY_S, Hub, Watcher
 from coterie.machine.kernel.entry import LogEntry
-from coterie.machine.kernel.events import Event, EventLog, path_of, thing_at
+from coterie.machine.kernel.events import Event, EventLog
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
 from coterie.wire import snapshot
@@ -256,9 +257,7 @@ def test_the_event_log_drops_whole_entries(monkeypatch: pytest.MonkeyPatch) -> N
 def test_events_have_paths_of_the_api(
     kind: str, name: str, more: tuple[tuple[str, Any], ...], path: str
 ) -> None:
-    """And paths can be converted back."""
     assert Event("granted", kind, name, more=more).path == path
-    assert thing_at(path_of(kind, name)) == (kind, name)
 
 
 @pytest.mark.parametrize("number", range(8))

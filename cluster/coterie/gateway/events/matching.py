@@ -13,6 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from coterie.api.watch import END
 from coterie.gateway.auth.principals import Principal
 from coterie.machine.kernel.events import Event, path_of
 
@@ -20,10 +21,6 @@ W = TypeVar("W")
 
 FEW: Final = 16
 """Fewer events than this are searched faster than sorted."""
-
-
-END: Final = "\n"
-"""End of every key. Names do not contain it, so a path with it is a prefix of that path only."""
 
 
 def keys_of(event: Event) -> tuple[str, ...]:

@@ -58,9 +58,9 @@ def routes(
 def _read(tag: str, operation: Operation, view: View) -> Read:
     answer, convert = response_type(operation.response)
     if convert is None:
-        return Read(**_shared(tag, operation), answer=answer, view=view)
+        return Read(**route_fields(tag, operation), answer=answer, view=view)
     return Read(
-        **_shared(tag, operation),
+        **route_fields(tag, operation),
         answer=answer,
         view=lambda context, request: convert(view(context, request)),
     )
@@ -75,11 +75,12 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
     status, *also = outcome.http_statuses
     answer = None if status == 204 else struct_of(outcome)
     return Write(
-        **_shared(tag, operation), answer=answer, status=status, also=tuple(also), command=make
+        **route_fields(tag, operation), answer=answer, status=status, also=tuple(also), command=make
     )
 
 
-def _shared(tag: str, operation: Operation) -> dict[str, Any]:
+def route_fields(tag: str, operation: Operation) -> dict[str, Any]:
+    """Return the attributes that a route has in common with its operation."""
     names = ("method", "path", "summary", "codes", "body", "query", "body_bytes_max")
     return {"tag": tag} | {name: getattr(operation, name) for name in names}
 

@@ -14,7 +14,7 @@ from typing import TypeAlias
 import msgspec
 
 from coterie.api.schema.base import Command
-from coterie.api.schema.operations import BODY_BYTES_MAX, CONSISTENCY, Body, Nothing, Query
+from coterie.api.schema.operations import BODY_BYTES_MAX, Body, Nothing, Query
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
@@ -179,11 +179,6 @@ class Backup(Route):
     @property
     def all_codes(self) -> tuple[str, ...]:
         return (*COMMON_CODES, *CLUSTER_CODES, *self.codes)
-
-
-def read_query(*query: Query) -> tuple[Query, ...]:
-    """Return the given parameters and `consistency`, which all reads have."""
-    return (*query, CONSISTENCY)
 
 
 class PathReader:

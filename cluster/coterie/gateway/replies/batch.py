@@ -3,28 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, Final
+from typing import Final
 
 import msgspec
 
-from coterie.api.batch import Batched, BatchRefused
+from coterie.api.batch import AnyBody, BatchDone, Batched, BatchRefused, BatchResult
 from coterie.api.schema.base import Outcome
 from coterie.gateway.replies.base import Problem, Reply, Response
-
-AnyBody = Annotated[Any, msgspec.Meta(description="as in the response to the command alone")]
-
-
-class BatchResult(msgspec.Struct, frozen=True):
-    """Status and body of the response to one command."""
-
-    status: int
-    body: AnyBody
-
-
-class BatchDone(msgspec.Struct, frozen=True):
-    """The commands were executed. `answers` are in their order."""
-
-    answers: list[BatchResult]
 
 
 class BatchRefusedReason(msgspec.Struct, frozen=True):

@@ -10,49 +10,32 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, NamedTuple, cast, get_type_hints
+from typing import Any, NamedTuple, cast, get_type_hints
 
 import msgspec
 
 from coterie.api import limits
-from coterie.api.batch import ANSWER_BYTES_MAX, SINGLE_COMMANDS, Batch
+from coterie.api.batch import (
+    ANSWER_BYTES_MAX,
+    OPERATION,
+    SINGLE_COMMANDS,
+    Batch,
+    BatchBody,
+    BatchDone,
+    BatchResult,
+)
 from coterie.api.rooms import RoomJoined
 from coterie.api.schema.base import Command
-from coterie.api.schema.operations import BODY_BYTES_LIMIT, Body
 from coterie.gateway.auth.passes import Passes
+from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.operation_ids import former_id
 from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, QueryReader, bad_request
 from coterie.gateway.operations.route import PathReader, Route, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.replies.batch import BatchDone, BatchResult
 from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.rooms import with_pass
 from coterie.machine.machine import Machine
-
-CallFields = Annotated[
-    dict[str, Any],
-    msgspec.Meta(
-        description="`call`: method and path, or operation id; further members: fields of its body",
-        extra_json_schema={
-            "required": ["call"],
-            "properties": {"call": {"type": "string"}},
-            "examples": [
-                {"call": "POST /v1/locks/orders/acquire", "session": "1-ab", "mode": "shared"}
-            ],
-        },
-    ),
-]
-
-
-class BatchBody(Body, frozen=True):
-    """Execute several commands in one step. `atomic`: all of them or none."""
-
-    commands: Annotated[
-        list[CallFields],
-        msgspec.Meta(min_length=1, max_length=limits.COMMANDS_PER_BATCH_MAX),
-    ]
-    atomic: bool = False
 
 
 class _Call(NamedTuple):
@@ -189,14 +172,8 @@ def routes(others: Iterable[Route]) -> tuple[Route, ...]:
     calls = _Calls(others)
     return (
         Write(
-            method="POST",
-            path="/v1/batch",
-            summary="Run several commands in one step, optionally all or none.",
-            tag="batch",
-            body=BatchBody,
+            **route_fields("batch", OPERATION),
             answer=BatchDone,
-            codes=("batch_refused",),
-            body_bytes_max=BODY_BYTES_LIMIT,
             command=calls.command,
             seal=calls.seal,
             issue=_with_passes,

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
+from coterie.api.explain import (
+    OPERATIONS,
+    BlockerView,
+    Deadlock,
+    Deadlocks,
+    DeadlockStep,
+    Explained,
+    ExplainedWait,
+)
 from coterie.api.fifos import NotYourTurn
-from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.locks import AcquireLock, LockHeld, LocksHeld
-from coterie.api.primitives import BLOCKED_BY_ALL, COLLECTIONS
-from coterie.api.schema.base import Refusal, SessionExpired, SessionNotFound
+from coterie.api.primitives import BLOCKED_BY_ALL
+from coterie.api.schema.base import Refusal
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import SESSION_ID_SCHEMA, TEXT_PATTERN, Ms, Token
-from coterie.api.schema.operations import Query
 from coterie.api.semaphores import SemaphoreFull
 from coterie.api.tickets import NoTicketFree
 from coterie.gateway.auth.principals import KIND_OF, Principal
+from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_session
-from coterie.gateway.operations.route import Read, ReadContext, Route, read_query
+from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.explain import (
@@ -30,97 +35,10 @@ from coterie.machine.explain import (
     explain,
     want_of,
 )
-from coterie.machine.kernel.events import path_of, thing_at
+from coterie.machine.kernel.events import path_of
 
-PATH_LENGTH_MAX: Final = NAME_BYTES_MAX + 20
 _IN_THE_WAY: Final = (LockHeld, LocksHeld, SemaphoreFull, NoTicketFree, NotYourTurn)
 """Refusals because of holders and waiters."""
-
-
-class BlockerView(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A holder, or a waiter that is ahead. `session` is null for clients without a session.
-
-    `since_ms_ago`: time since its grant, or since it waits. `session_expires_in_ms`: time until its
-    session expires unless it is renewed. `note`: what a holder holds it for.
-    """
-
-    session: str | None
-    token: Token | None
-    position: int | None
-    since_ms_ago: Ms
-    session_expires_in_ms: Ms | None
-    note: str | None = None
-
-
-class ExplainedWait(msgspec.Struct, frozen=True):
-    """An object that the session wants, and what blocks it.
-
-    `holds`: the session already holds it, or a part of it. `granted_when`: `now` if a request would be
-    granted; `all_gone` after all blockers have left; `some_gone` after some holders have left; `later`
-    if something else has to happen first (a job is put, a pause ends, a limit is raised); `never` if the
-    object does not exist. `advice` has the details.
-    `free_in_ms`: time until all holders have expired if none of their sessions is renewed; null if this
-    is unknown.
-    """
-
-    want: str
-    kind: str
-    name: str
-    waits: bool
-    holds: bool
-    position: int
-    waited_ms: Ms | None
-    wait_ends_in_ms: Ms | None
-    holders: list[BlockerView]
-    ahead: list[BlockerView]
-    shown_all: bool
-    granted_when: str
-    free_in_ms: Ms | None
-    advice: str
-
-
-class DeadlockStep(msgspec.Struct, frozen=True):
-    """`session` waits for `want`, and `blocked_by` holds it or waits ahead.
-
-    The name in `want` is … if the client may not read it.
-    """
-
-    session: str
-    want: str
-    blocked_by: str
-
-
-class Deadlock(msgspec.Struct, frozen=True):
-    """Sessions that wait for each other.
-
-    `likely`: all sessions that could release the objects are waiting. Only another thread of one of
-    them can still release something.
-    """
-
-    likely: bool
-    sessions: list[str]
-    circle: list[DeadlockStep]
-    advice: str
-
-
-class Explained(msgspec.Struct, frozen=True):
-    """What the session waits for, or the requested object, and a deadlock if there is one.
-
-    `looked_at`: number of sessions examined for deadlocks; `complete`: no limit was reached.
-    """
-
-    session: str
-    wants: list[ExplainedWait]
-    deadlock: Deadlock | None
-    looked_at: int
-    complete: bool
-
-
-class Deadlocks(msgspec.Struct, frozen=True):
-    """Cycles of waiting sessions. `complete`: the search reached no limit."""
-
-    deadlocks: list[Deadlock]
-    complete: bool
 
 
 def show_deadlocks(context: ReadContext, request: ParsedRequest) -> Deadlocks:
@@ -277,48 +195,6 @@ def _step(edge: Edge, reader: Principal) -> DeadlockStep:
     return DeadlockStep(edge.session, path_of(edge.kind, name), edge.blocked_by)
 
 
-def _parse_want(text: str) -> tuple[str, str]:
-    thing = thing_at(text)
-    if thing is None or thing[0] == "session":
-        wanted = ", ".join(f"/{name}/…" for kind, name in COLLECTIONS.items() if kind != "session")
-        raise ValueError(f'"{text[:80]}" is not the path of an object; use one of {wanted}')
-    if len(thing[1].encode()) > NAME_BYTES_MAX:
-        raise ValueError(f"has a name of more than {NAME_BYTES_MAX} bytes")
-    return thing
-
-
-SESSION: Final = Query("session", str, None, SESSION_ID_SCHEMA, "the session to explain", True)
-WANT: Final = Query(
-    "want",
-    _parse_want,
-    None,
-    {
-        "type": "string",
-        "maxLength": PATH_LENGTH_MAX,
-        "pattern": TEXT_PATTERN,
-        "examples": ["/locks/orders"],
-    },
-    "only this object, even if the session does not wait for it: /locks/…, /semaphores/…, …",
-)
-
-ROUTES: tuple[Route, ...] = (
-    Read(
-        method="GET",
-        path="/v1/explain",
-        summary="Explain why a session waits: the holders, the waiters ahead, and deadlocks.",
-        tag="explain",
-        answer=Explained,
-        codes=(SessionNotFound.code, SessionExpired.code),
-        query=read_query(SESSION, WANT),
-        view=show,
-    ),
-    Read(
-        method="GET",
-        path="/v1/deadlocks",
-        summary="List the sessions that wait for each other.",
-        tag="explain",
-        answer=Deadlocks,
-        query=read_query(),
-        view=show_deadlocks,
-    ),
+ROUTES = routes(
+    "explain", OPERATIONS, {"GET /v1/explain": show, "GET /v1/deadlocks": show_deadlocks}
 )

@@ -5,27 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-import msgspec
-
+from coterie.api.cluster import LIVENESS, METRICS, READINESS, Liveness, Readiness
 from coterie.gateway.openapi import document as openapi
 from coterie.gateway.openapi import page as docs
+from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Lane, Local, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.node.api import NodeApi
 from coterie.telemetry.metrics import Metrics
-
-
-class Liveness(msgspec.Struct, frozen=True):
-    """The process runs."""
-
-    live: bool = True
-
-
-class Readiness(msgspec.Struct, frozen=True):
-    """The node can serve requests."""
-
-    ready: bool = True
 
 
 async def live(_node: NodeApi, _request: ParsedRequest) -> Response:
@@ -69,21 +57,18 @@ def routes(
     local = partial(Local, method="GET", tag="health", lane=Lane.FREE, ignores_query=True)
     rows: tuple[Route, ...] = (
         local(
-            path="/livez",
-            summary="Respond while the process runs.",
+            **route_fields("health", LIVENESS),
             answer=Liveness,
             act=live,
             is_open=True,
         ),
         local(
-            path="/readyz",
-            summary="Check whether this node can serve requests.",
+            **route_fields("health", READINESS),
             answer=Readiness,
-            codes=("not_ready",),
             act=ready,
             is_open=True,
         ),
-        local(path="/metrics", summary="Get metrics for Prometheus.", act=show_metrics),
+        local(**route_fields("health", METRICS), act=show_metrics),
         local(
             path="/openapi.json",
             summary="Get the OpenAPI 3.1 description of this API.",

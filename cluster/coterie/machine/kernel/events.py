@@ -50,20 +50,10 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 PARTS = {"ticket": "ticket", "fifo": "ticket", "tube": "job", "task": "task"}
 """Names of the parts of objects, by kind."""
 
-_KINDS = {collection: kind for kind, collection in COLLECTIONS.items()}
-
 
 def path_of(kind: str, name: str) -> str:
     """Return the path of an object: `/locks/orders`."""
     return f"/{COLLECTIONS[kind]}/{name}"
-
-
-def thing_at(path: str) -> tuple[str, str] | None:
-    """Return kind and name of the object at a path; None for an invalid path."""
-    empty, _, rest = path.removeprefix("/v1").partition("/")
-    collection, _, name = rest.partition("/")
-    kind = _KINDS.get(collection)
-    return None if empty or kind is None or not name else (kind, name)
 
 
 class EventLog:
