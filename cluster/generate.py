@@ -8,7 +8,6 @@ With `--check`, write nothing, and exit with status 1 if a file is not up to dat
 from __future__ import annotations
 
 import ast
-import builtins
 import inspect
 import re
 import subprocess
@@ -23,15 +22,27 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from coterie import errors
+from coterie.api.contract import OPERATIONS
 from coterie.api.problems import KINDS, REFUSALS
 from coterie.api.schema.base import NotFound, Occupied
+from coterie.api.schema.operations import CONSISTENCY
+from coterie.gateway.operations.operation_ids import operation_id
 from coterie.gateway.replies import REASONS
+from coterie.gateway.replies.derived import response_type
 
 PACKAGE = Path(__file__).parent / "coterie"
 # What releases the result of a method if its caller is interrupted before it gets it.
-UNDO = {("Acquirable", "acquire"): "self._inner._release_token"}
+UNDO = {("Acquirable", "acquire"): "partial(release_token, self._inner)"}
 # Paragraphs of docstrings that do not apply to the sync client. Sections such as "Args:" always do.
 ASYNCIO_ONLY = re.compile(r"(?!\w+:\n).*(event loop|cancelled)", re.DOTALL)
+# The responses that the SDK decodes. The command line prints the others as they are.
+DECODED = """
+    SessionOpened SessionRenewed SessionsRenewed SessionView RevokeStatus TokenChecked LockGranted LocksGranted
+    LockView SemaphoreSet SemaphoreView UnitsGranted TicketIssued TicketClaimed TicketView ResourceView
+    FifoCreated FifoJoined TurnAccepted FifoTicketView FifoView RoomSet RoomJoined PlaceView RoomView JobPut
+    Reserved Touched Cancelled TubeKicked TubePurged TubeView TasksPut Worked TasksFinished TasksReleased TaskRan
+    TaskView PoolView BarrierEntered BarrierLeft BarrierView ClusterView LeaderView Explained BatchDone
+""".split()  # noqa: SIM905 - shorter than a list
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -53,7 +64,7 @@ class SyncClient:
                 self._read(path)
         self.written: dict[str, str] = {}
 
-    def __call__(self) -> str:
+    def text(self) -> str:
         """Return the text of the module."""
         self._write("Client")
         # Only `RunnerMixin` uses it.
@@ -108,7 +119,7 @@ class SyncClient:
                 for method in _methods(self.classes[f"{base}Mixin"])
             }
             members = [_docstring(node), f"_inner: {name}"]
-            # `BaseClient` and `BaseSession` are only parts of `Client` and `Session`.
+            # `BaseObject` has no sync class.
             for part in [*(set(self._bases(name)) - set(derived_from)), name]:
                 members += self._members(part, inherited)
             text = "\n\n".join(members).replace("\n", "\n    ")
@@ -127,7 +138,7 @@ class SyncClient:
     def _members(self, name: str, inherited: set[str]) -> Iterator[str]:
         """Write the attributes and methods of a class, except for those that a mixin defines."""
         node = self.classes[name]
-        if name == "BaseClient":
+        if name == "Client":
             [init] = [method for method in _methods(node) if method.name == "__init__"]
             yield f"def __init__({self._parameters(init)}):\n    self._wrap(Client({self._passed(init)}))"
         for attribute, kind, meaning in _attributes(node):
@@ -135,6 +146,8 @@ class SyncClient:
         for method in _methods(node):
             if not method.name.startswith("_") and method.name not in inherited:
                 yield self._method(method, UNDO.get((name, method.name)))
+        # Former names of methods.
+        yield from (ast.unparse(each) for each in node.body if isinstance(each, ast.Assign))
 
     def _property(self, name: str, kind: str, docstring: str) -> str:
         value = f"self._inner.{name}"
@@ -337,46 +350,108 @@ def _class_of(code: str) -> str:
     return code.title().replace("_", "")
 
 
-def _type_of(kind: Any) -> str:
-    """Return the type of a member as it is in JSON."""
-    parts = [
-        _type_of(one) for one in get_args(kind) if one is not Ellipsis and not isinstance(one, str)
-    ]
-    match get_origin(kind):
-        case typing.Union | types.UnionType:
-            return " | ".join(parts)
-        case typing.Literal:
-            return "str"
-        case builtins.tuple | builtins.list:
-            return f"list[{parts[0]}]"
-        case builtins.dict:
-            return "dict[str, Any]"
+def _type_of(kind: Any, name_of: Callable[[Any], str] = lambda _: "dict[str, Any]") -> str:
+    """Return the type of a member as it is in JSON. `name_of` returns that of a Struct."""
+    origin, args = get_origin(kind), get_args(kind)
+    if origin is typing.Literal:
+        # A newer node may have more values.
+        return "str"
+    if origin in {typing.Union, types.UnionType}:
+        return " | ".join(_type_of(one, name_of) for one in args)
+    if origin is not None:
+        item = _type_of(args[-1] if origin is dict else args[0], name_of)
+        return {typing.Annotated: item, dict: f"dict[str, {item}]"}.get(origin, f"list[{item}]")
     if hasattr(kind, "__struct_fields__"):
-        return "dict[str, Any]"
-    return "None" if kind in {types.NoneType, msgspec.UnsetType} else kind.__name__
+        return name_of(kind)
+    names = {types.NoneType: "None", msgspec.UnsetType: "None", msgspec.Raw: "Any"}
+    return names.get(kind, kind.__name__)
+
+
+def operations() -> str:
+    """Return the operations of the API for the client, named by their operation ids."""
+    lines = [
+        '''"""The operations of the API. Call one to make a request; see `requests.Operation`."""
+from coterie.client.rpc import responses
+from coterie.client.rpc.requests import Operation, Result
+'''
+    ]
+    for each in OPERATIONS:
+        name = re.sub("([A-Z])", r"_\1", operation_id(each.method, each.path)).lower()
+        response = getattr(each.response, "__name__", "")
+        result = f"responses.{response}" if response in DECODED else "Result"
+        if each.command is not None:
+            kind = "renewal" if each.command.renews is True else "write"
+        else:
+            kind = "read" if each.method == "GET" or CONSISTENCY in each.query else "local"
+        lines.append(f'{name} = Operation("{each.call}", {result}, "{kind}")')
+    return "\n".join(lines)
+
+
+def responses() -> str:
+    """Return a class for each response that the client decodes, and for the objects inside."""
+    classes: dict[str, str] = {}
+
+    def write(declared: Any) -> str:
+        name = str(declared.__name__)
+        if name not in classes:
+            fields = [_field(declared, each, write) for each in msgspec.structs.fields(declared)]
+            # `Tube.put` takes it as a dict.
+            bases = "TypedDict" if name == "DeadLetter" else "Result, frozen=True, kw_only=True"
+            docstring = inspect.getdoc(declared) or ""
+            docstring += "\n" * ("\n" in docstring)
+            body = "\n".join([f'"""{docstring}"""', "", *fields]).replace("\n", "\n    ")
+            classes[name] = f"class {name}({bases}):\n    {body}"
+        return name
+
+    for each in OPERATIONS:
+        if getattr(each.response, "__name__", "") in DECODED:
+            write(response_type(each.response)[0])
+    header = '''"""The responses of the API, as the client returns them.
+
+Members that a newer node adds are ignored. Those that an older node does not send are None or empty.
+"""
+# ruff: noqa: RUF012 - msgspec copies empty defaults
+from typing import Any, TypedDict
+from coterie.client.rpc.requests import Result
+'''
+    return "\n".join([header, *classes.values()])
+
+
+def _field(struct: Any, field: msgspec.structs.FieldInfo, name_of: Callable[[Any], str]) -> str:
+    """Return the declaration of a member of a response, with a default if a node may leave it out."""
+    kind = _type_of(field.type, name_of)
+    declared = getattr(sys.modules[struct.__module__], struct.__name__)
+    is_newer = field.name in getattr(declared, "newer", ())
+    if field.required and not is_newer and not kind.endswith("| None"):
+        return f"{field.name}: {kind}"
+    if kind.startswith(("list[", "dict[")):
+        return f"{field.name}: {kind} = {'[]' if kind.startswith('list') else '{}'}"
+    if field.required:
+        return f"{field.name}: {kind.removesuffix(' | None')} | None = None"
+    return f"{field.name}: {kind} = {field.default!r}"
 
 
 # What each file is made from, and how.
 FILES: dict[str, tuple[str, Callable[[], str]]] = {
     "client/refusals.py": ("the refusals in `api/`", refusals),
-    "client/sync/client.py": ("the classes of the asyncio client", SyncClient()),
+    "client/rpc/responses.py": ("the responses in `api/`", responses),
+    "client/rpc/operations.py": ("the operations in `api/`", operations),
+    "client/sync/client.py": ("the classes of the asyncio client", lambda: SyncClient().text()),
 }
 
 
-def stale() -> dict[Path, str]:
-    """Return the text of each file that is not up to date."""
-    texts = {}
+def stale() -> Iterator[tuple[Path, str]]:
+    """Yield each file that is not up to date, with its text. Later files depend on earlier ones."""
     for name, (source, make) in FILES.items():
         header = f"# Made from {source} by `python cluster/generate.py`; do not edit.\n"
         path = PACKAGE / name
         text = _formatted(header + make(), path)
         if not path.exists() or path.read_text(encoding="utf-8") != text:
-            texts[path] = text
-    return texts
+            yield path, text
 
 
 if __name__ == "__main__":
-    for path, text in stale().items():
+    for path, text in stale():
         if "--check" in sys.argv:
             sys.exit(f"{path} is not up to date; run `python cluster/generate.py`")
         path.write_text(text, encoding="utf-8")

@@ -40,14 +40,13 @@ ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "cluster" / "coterie"
 CACHE = ROOT / ".data" / "mutants"
 
-LEASES = ("base_session", "held", "keepalives", "lease", "renewer")
 SOURCES = [
     *(
         path
         for name in ("node", "replication", "gateway")
         for path in sorted((PACKAGE / name).rglob("*.py"))
     ),
-    *(PACKAGE / "client" / f"{name}.py" for name in LEASES),
+    *sorted((PACKAGE / "client/leases").glob("*.py")),
 ]
 TEST_FOLDERS = ("node", "replication", "gateway", "client", "http", "telemetry", "testing")
 

@@ -1,53 +1,59 @@
 """Coterie: a Raft-replicated coordination cluster.
 
-The names for users are imported when they are first used.
+This package exports every public class and exception. They are imported when they are first used.
 
-    from coterie import Client, SyncClient, LockLost, fencing
+    from coterie import Client, SyncClient, LockHeld, LockLost, fencing
 """
 
 from __future__ import annotations
 
-from coterie.version import __version__
+from coterie.version import __version__ as __version__
 
 # Type checkers know this name; importing `typing` would take longer than everything else here.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    import coterie.fencing as fencing  # noqa: PLR0402 - mypy follows this one only
-    from coterie.client.aio import Client
-    from coterie.client.sync import SyncClient
-    from coterie.errors import CoterieError, Definite, Indefinite, LockLost, Refused
+    from coterie import fencing as fencing
+    from coterie.client import otel as otel
+    from coterie.errors import *  # noqa: F403
+else:
+    _MODULES = {"fencing": "coterie.fencing", "otel": "coterie.client.otel"}
+    # In this order, exceptions and responses are found without loading aiohttp.
+    _SOURCES = (
+        "coterie.errors",
+        "coterie.client.refusals",
+        "coterie.client.rpc.responses",
+        "coterie.client.public",
+        "coterie.client.sync",
+    )
 
-__all__ = [
-    "Client",
-    "CoterieError",
-    "Definite",
-    "Indefinite",
-    "LockLost",
-    "Refused",
-    "SyncClient",
-    "__version__",
-    "fencing",
-]
+    def __getattr__(name: str) -> object:
+        if name in _MODULES:
+            globals()[name] = _import(_MODULES[name])
+        elif name == "__all__":
+            # Without `otel`, which needs an extra.
+            exports = (each for source in _SOURCES for each in _exports(source))
+            globals()[name] = sorted([*exports, "__version__", "fencing"])
+        elif name[:1].isupper():
+            # Other names may be modules of this package that are being imported.
+            for source in _SOURCES:
+                if name in _exports(source):
+                    globals()[name] = getattr(_import(source), name)
+                    break
+        if name not in globals():
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return globals()[name]
 
-_HOMES = {
-    "Client": "coterie.client.aio",
-    "SyncClient": "coterie.client.sync",
-    "fencing": "coterie.fencing",
-    "CoterieError": "coterie.errors",
-    "Definite": "coterie.errors",
-    "Indefinite": "coterie.errors",
-    "LockLost": "coterie.errors",
-    "Refused": "coterie.errors",
-}
+    def __dir__() -> list[str]:
+        return __getattr__("__all__")
 
+    def _exports(source: str) -> list[str]:
+        """Return `__all__` of a module, or else the classes that it defines."""
+        members = vars(_import(source))
+        return members.get("__all__") or [
+            name
+            for name, value in members.items()
+            if isinstance(value, type) and value.__module__ == source
+        ]
 
-def __getattr__(name: str) -> object:
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415 - most who import `coterie` need none of it
-
-    module = import_module(home)
-    found = module if home.endswith(f".{name}") else getattr(module, name)
-    globals()[name] = found
-    return found
+    def _import(module: str) -> object:
+        return __import__(module, fromlist=["__name__"])

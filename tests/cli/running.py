@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from tests.client.small_server import SmallServer
+from tests.client.proxied_node import ProxiedNode
 
 ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-m", "coterie")
@@ -71,7 +71,7 @@ async def finish(*arguments: str, environ: dict[str, str] | None = None) -> tupl
         return process.returncode, out.decode(), err.decode()
 
 
-def locked(server: SmallServer, *script: str, ttl: str = "1s", wait: str = "30s") -> list[str]:
+def locked(server: ProxiedNode, *script: str, ttl: str = "1s", wait: str = "30s") -> list[str]:
     """Return the arguments that run a shell script while holding the lock "a/b"."""
     options = ["--ttl", ttl, "--wait", wait, "--endpoints", server.endpoint]
     return ["lock", "a/b", *options, "--", "sh", "-c", *script]

@@ -9,7 +9,10 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
+
+from coterie.client.aio import Client
+from coterie.client.rpc.requests import Request, Response
 
 
 class Proxy:
@@ -100,3 +103,15 @@ class Proxy:
             raise ConnectionResetError
         # The other end does not notice that this one is closed.
         await asyncio.Event().wait()
+
+
+class InterceptedClient(Client):
+    """A client whose requests all pass through `call`, so that a subclass can delay or fail them."""
+
+    def __init__(self, endpoint: str, **settings: Any) -> None:
+        super().__init__(endpoint, **settings)
+        self._send = self._connection.call
+        self._connection.call = self.call
+
+    async def call(self, request: Request, **options: Any) -> Response:
+        return await self._send(request, **options)

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from coterie.client.aio import Client
 from coterie.client.rpc import connection, transport
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, Definite, Indefinite, NoLeader, Refused, Timeout
-from tests.client.small_server import Gate, SmallServer, problem
+from tests.client.proxied_node import Gate, ProxiedNode, problem
 
 HURRIED = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 
@@ -31,7 +32,7 @@ def unused_endpoint() -> str:
 
 async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
     """With single requests, and times of the client's clock."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
         before_ms = now_ms()
         session = await client.open_session(ttl_ms=9_000, name="me", meta={"host": "h"})
         grant = await client.acquire(session.session, "a/../b", priority=1)
@@ -51,7 +52,7 @@ async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
 
 async def test_every_write_except_renewals_has_its_own_key() -> None:
     """A renewal must not get the response of an earlier one."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
         await client.keepalive(session)
         await client.close_session(session)
@@ -86,7 +87,7 @@ async def test_aiohttp_does_not_repeat_requests_by_itself(monkeypatch: pytest.Mo
 
 async def test_the_client_skips_a_node_that_is_down() -> None:
     """It stays with the next one."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         endpoints = [unused_endpoint(), server.endpoint]
         client = Client(endpoints, policy=HURRIED)
         await client.open_session(ttl_ms=9_000)
@@ -97,7 +98,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
 
 async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
     """The connection is closed after the request took effect."""
-    async with SmallServer() as server, Client(server.endpoint, policy=HURRIED) as client:
+    async with ProxiedNode() as server, Client(server.endpoint, policy=HURRIED) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
         server.gate = breaks_after_acquire(server)
         grant = await client.acquire(session, "a")
@@ -107,12 +108,12 @@ async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
     assert len(set(acquires)) == 1
 
 
-def breaks_after_acquire(server: SmallServer) -> Gate:
+def breaks_after_acquire(server: ProxiedNode) -> Gate:
     """Return a gate that applies the first acquire, and then responds with 502 like a broken proxy."""
 
     async def gate(path: str) -> web.Response | None:
         if path.endswith("acquire") and server.count("POST", "acquire") == 1:
-            server.hold("a", next(iter(server.sessions)))
+            server.hold("a", server.sessions[0])
             return web.Response(status=502)
         return None
 
@@ -121,12 +122,12 @@ def breaks_after_acquire(server: SmallServer) -> Gate:
 
 async def test_a_waiter_repeats_its_request_after_a_broken_connection() -> None:
     """The node has removed the first request from the queue."""
-    async with SmallServer() as server, Client(server.endpoint, policy=HURRIED) as client:
+    async with ProxiedNode() as server, Client(server.endpoint, policy=HURRIED) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
 
         async def gate(path: str) -> web.Response | None:
             first = path.endswith("acquire") and server.count("POST", "acquire") == 1
-            return problem(409, "withdrawn") if first else None
+            return problem("withdrawn") if first else None
 
         server.gate = gate
         assert (await client.acquire(session, "a", wait_ms=60_000)).name == "a"
@@ -136,25 +137,27 @@ async def test_a_waiter_repeats_its_request_after_a_broken_connection() -> None:
 
 async def test_a_refused_acquire_has_the_holder() -> None:
     """All reasons are attributes."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
-        token = server.hold("a")
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
+        server.hold("a")
         session = (await client.open_session(ttl_ms=9_000)).session
         with pytest.raises(Refused) as caught:
             await client.acquire(session, "a")
     assert caught.value.code == "lock_held"
-    assert (caught.value.reason["holder"], caught.value.reason["holder_token"]) == ("other", token)
+    assert (caught.value.reason["holder"], caught.value.reason["holder_token"]) == server.holder(
+        "a"
+    )
 
 
 async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
     """The long poll ends with the grant."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
         server.hold("a")
         session = (await client.open_session(ttl_ms=9_000)).session
         waiting = asyncio.ensure_future(client.acquire(session, "a", wait_ms=60_000))
         await server.until_seen("POST", "acquire")
-        while not server.locks["a"].waiters:
+        while not server.waiters:
             await asyncio.sleep(0)
-        server.pass_on(server.locks["a"])
+        server.release("a")
         assert (await waiting).session == session
 
 
@@ -169,12 +172,12 @@ async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
 async def test_a_request_is_repeated_until_the_deadline_without_a_leader() -> None:
     """The error then reports this."""
     passed_ms = 0
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
 
         async def gate(path: str) -> web.Response | None:
             nonlocal passed_ms
             passed_ms += 20_000
-            return problem(503, "no_leader")
+            return problem("no_leader")
 
         server.gate = gate
         patient = {"policy": HURRIED, "timeout_ms": 50_000, "clock": lambda: passed_ms}
@@ -187,7 +190,7 @@ async def test_a_request_is_repeated_until_the_deadline_without_a_leader() -> No
 
 async def test_a_node_that_never_responds_causes_a_timeout() -> None:
     """The request may have taken effect."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
 
         async def gate(path: str) -> web.Response | None:
             await asyncio.Event().wait()
@@ -215,39 +218,40 @@ async def test_the_error_is_indefinite_if_the_connection_is_closed_early() -> No
 
 async def test_an_invalid_response_is_an_indefinite_error() -> None:
     """Unknown members are ignored."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
+        real = (await client.call(Request("GET", "/v1/cluster"))).body
         server.cluster = {"cluster": "c", "node": "n1"}
-        with pytest.raises(Indefinite, match="invalid ClusterState"):
+        with pytest.raises(Indefinite, match="invalid ClusterView"):
             await client.cluster()
-        server.cluster |= {"term": 1, "commit": 2, "applied": 2, "nodes": [{"id": "n1", "x": 1}]}
+        server.cluster = real | {"nodes": [real["nodes"][0] | {"x": 1}]}
         assert (await client.cluster()).nodes[0].id == "n1"
 
 
 async def test_the_leadership_can_be_transferred() -> None:
     """The response has the new leader."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
         assert (await client.transfer("n3")).leader == "n3"
-        assert (await client.transfer()).leader == "n2"
+        assert (await client.cluster()).leader == "n3"
 
 
 async def test_a_missing_member_is_an_indefinite_error() -> None:
     """The response may come from a proxy, and the request may have taken effect."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
 
         async def gate(path: str) -> web.Response | None:
             return web.json_response({})
 
         server.gate = gate
-        with pytest.raises(Indefinite, match='no member "answers"'):
-            await client.batch([])
-        with pytest.raises(Indefinite, match="invalid PutJob"):
+        with pytest.raises(Indefinite, match='no member "nodes"'):
+            (await client.call(Request("GET", "/v1/cluster"))).body["nodes"]
+        with pytest.raises(Indefinite, match="invalid JobPut"):
             await client.tube("t").put("x")
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"<html>", b"null", b'"x"', b"\xff"])
 async def test_a_response_without_a_json_object_is_an_indefinite_error(body: bytes) -> None:
     """Other nodes are asked first."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
 
         async def gate(path: str) -> web.Response | None:
             return web.Response(body=body, headers={"Coterie-Index": "9" * 5_000})
@@ -287,7 +291,7 @@ async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize("status", [301, 302, 307, 308])
 async def test_a_redirect_is_not_followed(status: int) -> None:
     """Nodes send none, and its target is not an endpoint of the client."""
-    async with SmallServer() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
 
         async def gate(path: str) -> web.Response | None:
             return web.Response(status=status, headers={"Location": path})
@@ -300,7 +304,7 @@ async def test_a_redirect_is_not_followed(status: int) -> None:
 
 async def test_a_closed_client_sends_nothing() -> None:
     """It raises an error, and opens no connection."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         client = Client(server.endpoint)
         await client.open_session(ttl_ms=9_000)
         await client.close()
@@ -312,7 +316,7 @@ async def test_a_closed_client_sends_nothing() -> None:
 
 async def test_closing_the_client_ends_a_call_in_progress() -> None:
     """The call is not repeated."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
 
         async def gate(path: str) -> web.Response | None:
             await asyncio.sleep(3_600)
@@ -329,7 +333,7 @@ async def test_closing_the_client_ends_a_call_in_progress() -> None:
 
 async def test_closing_continues_if_the_caller_is_cancelled() -> None:
     """Sessions and connections are closed."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         client = Client(server.endpoint)
         session = await client.session(owner="process").open()
         may_end = asyncio.Event()
@@ -340,14 +344,14 @@ async def test_closing_continues_if_the_caller_is_cancelled() -> None:
 
         server.gate = gate
         closing = asyncio.ensure_future(client.close())
-        await server.until_seen("DELETE", "-s")
+        await server.until_seen("DELETE", session.id)
         closing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await closing
         may_end.set()
         await client.close()
         assert session.state == "free"
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
 async def test_closing_does_not_wait_long_for_background_tasks(
@@ -364,7 +368,7 @@ async def test_closing_does_not_wait_long_for_background_tasks(
 
     ended = asyncio.Event()
     client = Client("127.0.0.1:1")
-    behind = client._in_background(hours())
+    behind = client._connection.in_background(hours())
     closing = asyncio.ensure_future(client.close())
     await asyncio.wait_for(closing, 60)
     assert ended.is_set()

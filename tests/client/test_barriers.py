@@ -10,7 +10,7 @@ import pytest
 
 from coterie import Client, LockLost, SyncClient
 from coterie.client.refusals import BarrierIncomplete
-from coterie.client.rpc.retry import Request, Response
+from coterie.client.rpc.requests import Request, Response
 from coterie.testing.served_node import running_node
 
 
@@ -59,13 +59,13 @@ async def test_finish_is_the_only_request_to_leave(monkeypatch: pytest.MonkeyPat
         client.session() as session,
     ):
         paths: list[str] = []
-        call = client.call
+        call = client._connection.call
 
         async def recorded(request: Request, **options: Any) -> Response:
             paths.append(request.path)
             return await call(request, **options)
 
-        monkeypatch.setattr(client, "call", recorded)
+        monkeypatch.setattr(client._connection, "call", recorded)
         async with session.barrier("phase", 1) as barrier:
             assert await barrier.finish() == 0
         assert paths == ["/v1/barriers/phase/enter", "/v1/barriers/phase/leave"]
@@ -117,14 +117,14 @@ async def test_the_end_of_the_round_is_not_a_loss(monkeypatch: pytest.MonkeyPatc
         Client(node.endpoint) as client,
         client.session() as session,
     ):
-        call = client.call
+        call = client._connection.call
 
         async def overtaken(request: Request, **options: Any) -> Response:
             response = await call(request, **options)
             if request.path.endswith("/leave"):
-                await session._compare(10_000)
+                await session._lease.compare(10_000)
             return response
 
-        monkeypatch.setattr(client, "call", overtaken)
+        monkeypatch.setattr(client._connection, "call", overtaken)
         async with session.barrier("phase", 1) as barrier:
             assert await barrier.finish() == 0

@@ -11,11 +11,11 @@ import pytest
 
 from coterie.api.sessions import OpenSession
 from coterie.client.aio import Client
-from coterie.client.jobs import Worker
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event, Resync
-from coterie.client.rpc.retry import Call, Endpoints, Failed, Policy, Request, Send
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Call, Endpoints, Failed, Policy, Send
 from coterie.errors import Definite, Indefinite, LockLost, Overloaded, WrongCluster
 from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode
@@ -212,7 +212,7 @@ async def test_a_watch_reports_the_restore_and_continues(ab: tuple[Address, Addr
 async def test_a_worker_continues_in_the_new_cluster(ab: tuple[Address, Address]) -> None:
     a, _ = ab
     async with Client(a.url) as client, Client(a.url) as producer:
-        worker = Worker(client, "mail", handle=lambda job: bodies.append(job.body))
+        worker = client.worker("mail", handle=lambda job: bodies.append(job.body))
         bodies: list[str] = []
         working = asyncio.create_task(worker.run(signals=False))
         await until(lambda: a.node.parked)

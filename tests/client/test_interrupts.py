@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc.requests import Request
 from coterie.client.sync import SyncClient, SyncSession, portal
 from coterie.testing import VirtualCluster
 from tests.client.interrupting import SignalError, every_strike, strike

@@ -13,6 +13,7 @@ import pytest
 from coterie.api.schema.levels import LEVEL
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
+from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.session import Session
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
@@ -21,6 +22,10 @@ from tests.client.network import Proxy
 TRAVEL_MS = 1_000
 
 pytestmark = pytest.mark.both_loops
+
+
+def renewer_of(held: Session | Job) -> LeaseRenewer:
+    return held._lease.renewer if isinstance(held, Session) else held._renewer
 
 
 class LossyProxy(Proxy):
@@ -83,10 +88,10 @@ async def test_no_lease_is_longer_than_in_the_cluster(
         proxy.losses = losses
         held = await take(client)
         for is_renewed in (False, True):
-            believed_ms = min(each._renewer.lease.ends_ms for each in held)
+            believed_ms = min(renewer_of(each).lease.ends_ms for each in held)
             spare_ms = node.machine.next_deadline_ms() - believed_ms
             # A job's lease is never longer than the remaining time in the response to the repeat.
             is_exact = is_renewed and take is not reserve_job
             assert 0 <= spare_ms <= (0 if is_exact else losses * TRAVEL_MS)
             proxy.losses = losses
-            await asyncio.gather(*(each._renewer.renew_now() for each in held))
+            await asyncio.gather(*(renewer_of(each).renew_now() for each in held))

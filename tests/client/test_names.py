@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 import coterie
+from tests.docs.pages import PAGES, ROOT
+from tests.docs.test_docstrings import PUBLIC
 
 # Libraries of the server and of the command line; the SDK may become a distribution without them.
 NOT_OURS = (
@@ -50,3 +54,35 @@ def test_other_names_raise_an_attribute_error() -> None:
     """As for any module."""
     with pytest.raises(AttributeError, match="nothing_like_that"):
         _ = coterie.nothing_like_that  # type: ignore[attr-defined]
+
+
+def test_exceptions_and_responses_do_not_load_aiohttp() -> None:
+    assert "aiohttp" not in loaded_by("from coterie import LockHeld, LockLost, LockView")
+
+
+def test_every_class_of_the_reference_is_exported() -> None:
+    """The reference has every class that a user can reach. The fencing kit and the test clusters have modules."""
+    classes = [
+        each for each in PUBLIC if re.match(r"coterie\.(client\.(?!otel)|errors)", each.__module__)
+    ]
+    assert {coterie.LockHeld, coterie.Lock, coterie.SyncLock, coterie.LockView} <= set(classes)
+    assert [each for each in classes if getattr(coterie, each.__name__, None) is not each] == []
+    assert len(set(coterie.__all__)) == len(coterie.__all__)
+
+
+def test_the_documentation_imports_only_public_names() -> None:
+    files = [ROOT / "README.md", *PAGES.rglob("*.md"), *(ROOT / "docs/recipes").rglob("*.py")]
+    text = "".join(file.read_text() for file in files)
+    modules = set(re.findall(r"(?m)^\W*(?:from|import) (coterie[\w.]*)", text))
+    assert modules - {"coterie.fencing", "coterie.testing"} == {"coterie"}
+    names = set(re.findall(r"\w+", " ".join(re.findall(r"from coterie import ([\w, ]+)", text))))
+    assert names <= {*coterie.__all__, "otel"}
+
+
+@pytest.mark.long
+def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.write_text(f"from coterie import {', '.join(coterie.__all__)}, otel, Misspelt\n")
+    command = [sys.executable, "-m", "mypy", "--no-error-summary", str(program)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert re.findall(r'error: .*?attribute "(\w+)"', done.stdout) == ["Misspelt"]

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from coterie.client import fifos, holdings
+from coterie.client import fifos
 from coterie.client.aio import Client
+from coterie.client.leases import grants
 from coterie.client.rpc import channel, retry, transport
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
@@ -119,7 +120,7 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
     node: LocalNode, near: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Load balancers would close a longer one."""
-    monkeypatch.setattr(holdings, "POLL_MS_MOST", 5_000)
+    monkeypatch.setattr(grants, "POLL_MS_MOST", 5_000)
 
     def session() -> Session:
         return near.session(ttl="10m")

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from coterie.client.aio import Client
-from coterie.client.holdings import HeldBySession
-from coterie.client.rpc.retry import Request
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.rpc.requests import Request
 from coterie.client.session import Session
 from coterie.client.workers import service
 from coterie.errors import LockLost
@@ -46,14 +46,14 @@ async def operator(served: ServedNode) -> AsyncIterator[Client]:
 async def session(request: pytest.FixtureRequest, served: ServedNode) -> AsyncIterator[Session]:
     """A session that learns of a revocation in one of these ways."""
     async with Client(served.endpoint) as client:
-        client._transport()._uses_channels = request.param == "pushes"
+        client._connection._transport()._uses_channels = request.param == "pushes"
         count = 2 if request.param == "shared renewals" else 1
         sessions = [await client.session(ttl="1h", owner="process").open() for _ in range(count)]
 
         async def renew_often() -> None:
             while request.param != "pushes":
                 for each in sessions:
-                    each._renewer.renew_early()
+                    each._lease.renewer.renew_early()
                 await asyncio.sleep(0.01)
 
         renewing = asyncio.create_task(renew_often())
@@ -107,7 +107,7 @@ async def test_a_revoked_grant_is_released_when_its_work_has_stopped(
         await work.task
     await until(lambda: len(served.node.machine.sessions.get(session.id).owned) == 1)
     await until(lambda: not revoked(served))
-    await session._renewer.renew_now()
+    await session._lease.renewer.renew_now()
     assert other.state == "held"
 
 
@@ -151,7 +151,7 @@ async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
         if force:
             assert handle._tokens(handle._grant).isdisjoint({holder["token"]})
         elif not isinstance(result, LockLost):
-            session._renewer.renew_early()
+            session._lease.renewer.renew_early()
             await until(lambda: handle.state == "lost")
             with pytest.raises(LockLost):
                 await handle.release()
@@ -164,7 +164,7 @@ async def test_tasks_of_one_session_do_not_share_a_claim(
 ) -> None:
     async with session.claim("x"):
         second = asyncio.create_task(session.claim("x", ticket="t").acquire())
-        await until(lambda: session._acquiring)
+        await until(lambda: session._lease.acquiring)
         assert (await operator.call(Request("GET", "/v1/resources/x"))).body["queue_length"] == 1
     await second
 
@@ -293,7 +293,7 @@ async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
         session = await client.session().open()
         await client.acquire(session.id, "x")
         await operator.revoke("x", reason="deploy")
-        await session._renewer._renew_once(session._renewer._renew)
+        await session._lease.renewer._renew_once(session._lease.renewer._renew)
         served.node.advance(9_500)
         with pytest.raises(LockLost, match=r'not renewed for 9s: lock "x" .* \(deploy\)'):
             session.demand()

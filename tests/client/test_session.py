@@ -13,22 +13,23 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.client import fifos, holdings
+from coterie.client import fifos, tickets
 from coterie.client.aio import Client
 from coterie.client.fifos import Turn
-from coterie.client.holdings import Locks, Units
 from coterie.client.leases.held import Acquirable
 from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.leases.session import LocalLock
+from coterie.client.locks import Locks
 from coterie.client.refusals import LockHeld
-from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.retry import Policy, Request, new_key
+from coterie.client.rpc.requests import Request, new_key
+from coterie.client.rpc.retry import Policy
+from coterie.client.semaphores import Units
 from coterie.client.session import Session
 from coterie.errors import Indefinite, LockLost
 from coterie.testing import VirtualCluster
 from coterie.testing.served_node import running_node
-from tests.client.small_server import Gate, SmallServer, problem
+from tests.client.proxied_node import Gate, ProxiedNode, problem
 from tests.polling import until
 
 HURRIED = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
@@ -37,14 +38,14 @@ pytestmark = pytest.mark.both_loops
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[SmallServer]:
+async def server() -> AsyncIterator[ProxiedNode]:
     """A server whose behaviour the test defines."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         yield server
 
 
 @pytest.fixture
-async def client(server: SmallServer) -> AsyncIterator[Client]:
+async def client(server: ProxiedNode) -> AsyncIterator[Client]:
     """A client, which must leave no open sessions."""
     before = asyncio.all_tasks()
     async with Client(server.endpoint, policy=HURRIED) as client:
@@ -66,7 +67,7 @@ def hangs(*endings: str) -> Gate:
     return gate
 
 
-async def test_no_code_runs_under_a_lost_lock(server: SmallServer, client: Client) -> None:
+async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Client) -> None:
     """The cluster is silent. The last use of the token and the last step of the body come before the
     cluster may grant the lock to another session.
     """
@@ -89,7 +90,7 @@ async def test_no_code_runs_under_a_lost_lock(server: SmallServer, client: Clien
     with pytest.raises(LockLost):
         await work()
     ended_ms = now_ms()
-    lease = session._renewer.lease
+    lease = session._lease.renewer.lease
     assert told == ["grace", "lost"]
     assert used_ms < lease.lost_at_ms < lease.ends_ms
     print(
@@ -101,7 +102,7 @@ async def test_no_code_runs_under_a_lost_lock(server: SmallServer, client: Clien
 
 
 async def test_a_body_that_blocks_the_loop_notices_the_loss_at_the_next_use(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """No timer could run, but `token` reads the clock."""
     session = client.session(ttl="1s")
@@ -110,7 +111,7 @@ async def test_a_body_that_blocks_the_loop_notices_the_loss_at_the_next_use(
     def clock() -> int:
         return now_ms() + clock_ms
 
-    client._clock = clock
+    client._connection.clock = clock
     lock = session.lock("orders")
 
     async def work() -> None:
@@ -125,31 +126,31 @@ async def test_a_body_that_blocks_the_loop_notices_the_loss_at_the_next_use(
         await work()
 
 
-async def test_the_body_continues_after_a_release(server: SmallServer, client: Client) -> None:
+async def test_the_body_continues_after_a_release(server: ProxiedNode, client: Client) -> None:
     """The loss of the session does not concern a released lock."""
     session = client.session(ttl="1s", owner="process")
     await session.open()
     async with session.lock("orders") as lock:
         await lock.release()
-        server.expire(session.id)
+        server.end(session.id)
         while session.state != "lost":
             await asyncio.sleep(0.01)
     assert lock.state == "free"
 
 
-async def test_a_late_release_raises_a_loss(server: SmallServer, client: Client) -> None:
+async def test_a_late_release_raises_a_loss(server: ProxiedNode, client: Client) -> None:
     """An operator has released the lock, so the body ran without it."""
     session = await client.session(owner="process").open()
 
     async def work() -> None:
         async with session.lock("orders"):
-            server.pass_on(server.locks["orders"])
+            server.release("orders")
 
     with pytest.raises(LockLost, match="was lost"):
         await work()
 
 
-async def test_a_release_continues_in_the_background(server: SmallServer, client: Client) -> None:
+async def test_a_release_continues_in_the_background(server: ProxiedNode, client: Client) -> None:
     """Otherwise the lock would be held as long as the session lives."""
     session = await client.session(owner="process").open()
     lock = session.lock("orders")
@@ -163,12 +164,12 @@ async def test_a_release_continues_in_the_background(server: SmallServer, client
 
     server.gate = gate
     await lock.release()
-    while server.locks["orders"].holder is not None:
+    while server.holder("orders") is not None:
         await asyncio.sleep(0.01)
     await session.close()
 
 
-async def test_a_cancelled_wait_releases_its_grant(server: SmallServer, client: Client) -> None:
+async def test_a_cancelled_wait_releases_its_grant(server: ProxiedNode, client: Client) -> None:
     """The grant arrives after the cancellation."""
     session = await client.session(owner="process").open()
     granted = asyncio.Event()
@@ -186,7 +187,7 @@ async def test_a_cancelled_wait_releases_its_grant(server: SmallServer, client: 
     acquiring.cancel()
     with pytest.raises(asyncio.CancelledError):
         await acquiring
-    while server.locks["orders"].holder is not None:
+    while server.holder("orders") is not None:
         await asyncio.sleep(0.01)
     # Other tasks of the session can acquire the lock again.
     async with session.lock("orders", wait="1m"):
@@ -194,7 +195,7 @@ async def test_a_cancelled_wait_releases_its_grant(server: SmallServer, client: 
 
 
 async def test_an_acquire_with_an_unknown_outcome_releases_its_grant(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """A refusal by a proxy does not count as the outcome."""
     session = await client.session(owner="process").open()
@@ -214,18 +215,18 @@ async def test_an_acquire_with_an_unknown_outcome_releases_its_grant(
     server.gate = gate
     with pytest.raises(Indefinite):
         await session.lock("orders").acquire()
-    while server.locks["orders"].holder is not None:
+    while server.holder("orders") is not None:
         await asyncio.sleep(0.01)
 
 
-async def test_a_deposed_leader_may_have_granted_the_lock(server: SmallServer) -> None:
+async def test_a_deposed_leader_may_have_granted_the_lock(server: ProxiedNode) -> None:
     """The call ends without a leader. The grant is released when there is a new one."""
     is_broken = True
 
     async def gate(path: str) -> web.Response | None:
         if path.endswith("acquire") and is_broken:
             server.hold("orders", session.id)
-            return problem(503, "no_leader", definite=False)
+            return problem("no_leader", definite=False)
         return None
 
     async with Client(server.endpoint, policy=replace(HURRIED, attempts_max=1)) as client:
@@ -234,24 +235,24 @@ async def test_a_deposed_leader_may_have_granted_the_lock(server: SmallServer) -
         with pytest.raises(Indefinite):
             await session.lock("orders").acquire()
         is_broken = False
-        while server.locks["orders"].holder is not None:
+        while server.holder("orders") is not None:
             await asyncio.sleep(0.01)
 
 
-async def test_the_loss_of_the_session_ends_a_wait(server: SmallServer, client: Client) -> None:
+async def test_the_loss_of_the_session_ends_a_wait(server: ProxiedNode, client: Client) -> None:
     """It does not last until its timeout."""
     server.hold("orders")
     session = await client.session(ttl="1s", owner="process").open()
     acquiring = asyncio.create_task(session.lock("orders", wait="1h").acquire())
     await server.until_seen("POST", "acquire")
-    server.expire(session.id)
+    server.end(session.id)
     with pytest.raises(LockLost, match="session"):
         await acquiring
     with pytest.raises(LockLost):
         await session.lock("other").acquire()
 
 
-async def test_tasks_of_one_session_take_turns(server: SmallServer, client: Client) -> None:
+async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: Client) -> None:
     """The cluster would grant the lock to both, because they share a session."""
     inside = 0
 
@@ -275,7 +276,7 @@ async def test_tasks_of_one_session_take_turns(server: SmallServer, client: Clie
 
 
 async def test_a_session_whose_owner_ended_is_not_renewed(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """Even if other tasks still refer to it."""
 
@@ -289,23 +290,23 @@ async def test_a_session_whose_owner_ended_is_not_renewed(
     assert server.count("POST", "keepalive") == 0
 
 
-async def test_an_unreferenced_session_is_not_renewed(server: SmallServer, client: Client) -> None:
+async def test_an_unreferenced_session_is_not_renewed(server: ProxiedNode, client: Client) -> None:
     """It expires after its TTL."""
     session = await client.session(ttl="1s", owner="process").open()
     lock = session.lock("orders", on_state=lambda standing: None)
     await lock.acquire()
-    renewer = session._renewer
+    renewer = session._lease.renewer
     assert renewer.state == "held"
     del session, lock
     gc.collect()
     assert renewer.state == "lost"
-    while not client._sessions and renewer.lease.lost_reason is None:
+    while not client._connection._sessions and renewer.lease.lost_reason is None:
         await asyncio.sleep(0.01)
     assert server.count("DELETE", "") == 0
 
 
 async def test_a_fork_does_not_hold_the_locks_of_its_parent(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """Using the lock raises an error in the child, and works in the parent."""
     async with client.session() as session, session.lock("orders") as lock:
@@ -325,20 +326,20 @@ async def test_a_fork_does_not_hold_the_locks_of_its_parent(
         assert lock.token
 
 
-async def test_closing_the_client_closes_its_sessions(server: SmallServer) -> None:
+async def test_closing_the_client_closes_its_sessions(server: ProxiedNode) -> None:
     """Closing it again has no effect."""
     async with Client(server.endpoint) as client:
         session = await client.session(owner="process").open()
         lock = session.lock("orders")
         await lock.acquire()
     await client.close()
-    assert server.sessions == {}
-    assert server.locks["orders"].holder is None
+    assert server.sessions == []
+    assert server.holder("orders") is None
     with pytest.raises(LockLost):
         _ = lock.token
 
 
-async def test_a_cancelled_body_releases_everything(server: SmallServer, client: Client) -> None:
+async def test_a_cancelled_body_releases_everything(server: ProxiedNode, client: Client) -> None:
     """The cancellation continues."""
     inside = asyncio.Event()
 
@@ -352,28 +353,29 @@ async def test_a_cancelled_body_releases_everything(server: SmallServer, client:
     working.cancel()
     with pytest.raises(asyncio.CancelledError):
         await working
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
-async def test_a_waiting_request_leaves_a_silent_node(server: SmallServer) -> None:
+async def test_a_waiting_request_leaves_a_silent_node(server: ProxiedNode) -> None:
     """The renewal notices that the node is silent."""
-    async with SmallServer() as silent:
+    async with ProxiedNode(server.served) as silent:
         client = Client([silent.endpoint, server.endpoint], policy=HURRIED)
         session = await client.session(ttl="1s", owner="process").open()
-        server.sessions |= silent.sessions
         silent.hold("orders")
         lock = session.lock("orders", wait="1h")
         acquiring = asyncio.create_task(lock.acquire())
         await silent.until_seen("POST", "acquire")
         silent.gate = hangs("keepalive", "acquire")
-        # The other node granted it, long before the end of the wait.
-        await acquiring
-        assert server.locks["orders"].holder is not None
+        # Long before the end of the wait.
+        await server.until_seen("POST", "acquire")
+        server.release("orders")
+        token = await acquiring
+        assert server.holder("orders") == (session.id, token)
         await client.close()
 
 
 async def test_the_inner_lock_reports_the_loss_of_its_session(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """The rest of the session's body is cancelled as well."""
     said: list[str] = []
@@ -383,7 +385,7 @@ async def test_the_inner_lock_reports_the_loss_of_its_session(
             while True:
                 try:
                     async with session.lock("orders") as lock:
-                        server.expire(session.id)
+                        server.end(session.id)
                         await asyncio.sleep(3_600)
                 except LockLost as error:
                     said.append(error.kind)
@@ -418,7 +420,7 @@ async def test_a_session_has_to_be_opened_once() -> None:
 
 
 async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """The exception is reported to the event loop."""
     said: list[str] = []
@@ -431,7 +433,7 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
 
     async def work(session: Session) -> None:
         async with session.lock("orders", on_state=on_state) as lock:
-            server.locks["orders"].holder = None
+            server.release("orders")
             checking.append(asyncio.create_task(lock.check()))
             await asyncio.wait_for(asyncio.sleep(3_600), 30)
 
@@ -519,7 +521,7 @@ async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.M
     """Another thread may release it between the check and the use."""
     async with client.session() as session, session.lock("orders") as lock:
         grant = lock._grant
-        standing = type(session._renewer).state
+        standing = type(session._lease.renewer).state
         assert isinstance(standing, property)
 
         def given_back_meanwhile(renewer: LeaseRenewer) -> str:
@@ -534,7 +536,7 @@ async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.M
 
 
 async def test_a_session_created_before_a_fork_belongs_to_the_child_that_opens_it(
-    server: SmallServer, client: Client, monkeypatch: pytest.MonkeyPatch
+    server: ProxiedNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Servers such as gunicorn load the program once and fork."""
     with monkeypatch.context() as patched:
@@ -542,11 +544,11 @@ async def test_a_session_created_before_a_fork_belongs_to_the_child_that_opens_i
         session = client.session()
     async with session:
         assert len(server.sessions) == 1
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
 async def test_closing_ends_the_session_of_a_dead_owner(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """Other clients do not have to wait for its TTL."""
 
@@ -554,13 +556,13 @@ async def test_closing_ends_the_session_of_a_dead_owner(
         return await client.session(ttl="1h").open()
 
     session = await asyncio.create_task(open_and_leave())
-    session._renewer.check()
+    session._lease.renewer.check()
     assert session.state == "lost"
     await session.close()
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
-async def test_a_session_is_lost_if_the_response_is_too_late(server: SmallServer) -> None:
+async def test_a_session_is_lost_if_the_response_is_too_late(server: ProxiedNode) -> None:
     """The body does not start, and the session is closed."""
     at_ms = 0
 
@@ -574,11 +576,11 @@ async def test_a_session_is_lost_if_the_response_is_too_late(server: SmallServer
         with pytest.raises(LockLost):
             async with late.session(ttl="1s"):
                 pytest.fail("it began")
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
 async def test_a_timed_out_wait_does_not_admit_another_task(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """Two tasks share one object, and one of them gives up."""
     server.hold("orders")
@@ -588,7 +590,7 @@ async def test_a_timed_out_wait_does_not_admit_another_task(
         await server.until_seen("POST", "acquire")
         with pytest.raises(LockHeld):
             await asyncio.create_task(lock.acquire(wait=0))
-        server.pass_on(server.locks["orders"])
+        server.release("orders")
         await first
         with pytest.raises(LockHeld, match="another task of session"):
             await asyncio.create_task(session.lock("orders").acquire(wait=0))
@@ -597,7 +599,7 @@ async def test_a_timed_out_wait_does_not_admit_another_task(
 
 
 async def test_a_lock_is_not_acquired_before_its_release_has_ended(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """The cluster would grant it again with the same token, and then release it."""
     may_release = asyncio.Event()
@@ -635,7 +637,7 @@ async def test_a_local_lock_may_be_taken_although_it_is_unlocked() -> None:
 
 
 async def test_a_session_whose_opening_is_cancelled_is_closed(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     proceed = asyncio.Event()
 
@@ -667,14 +669,14 @@ async def test_the_object_of_a_second_caller_can_be_acquired_again(client: Clien
             assert second.state == "held"
 
 
-async def test_a_session_keeps_no_local_locks(server: SmallServer, client: Client) -> None:
+async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: Client) -> None:
     """It may hold a lock for each order as long as the program runs."""
     async with client.session() as session:
         for number in range(5):
             async with session.lock(f"orders/{number}"):
-                assert len(session._local_locks) == 1
+                assert len(session._lease._local_locks) == 1
         gc.collect()
-        assert len(session._local_locks) == 0
+        assert len(session._lease._local_locks) == 0
 
 
 async def test_a_lost_object_reports_no_more_states() -> None:
@@ -697,19 +699,19 @@ async def test_a_lost_object_reports_no_more_states() -> None:
     assert told == ["lost"]
 
 
-async def test_a_session_is_opened_once(server: SmallServer, client: Client) -> None:
+async def test_a_session_is_opened_once(server: ProxiedNode, client: Client) -> None:
     """The first of two sessions would be renewed and never closed."""
     session = client.session()
     opened = await asyncio.gather(session.open(), session.open(), return_exceptions=True)
     assert sum(isinstance(each, RuntimeError) for each in opened) == 1
     await session.close()
-    assert server.sessions == {}
+    assert server.sessions == []
     assert server.count("POST", "sessions") == 1
 
 
 @pytest.mark.parametrize("closed", ["session", "client"])
 async def test_tasks_are_cancelled_when_another_task_closes_the_session(
-    server: SmallServer, client: Client, closed: str
+    server: ProxiedNode, client: Client, closed: str
 ) -> None:
     """Both the holder of a lock and a waiter."""
     session = await client.session(owner="process").open()
@@ -731,21 +733,21 @@ async def test_tasks_are_cancelled_when_another_task_closes_the_session(
         with pytest.raises(LockLost, match="released"):
             await task
         assert task.cancelling() == 0
-    assert server.locks["orders"].holder is None
+    assert server.holder("orders") is None
 
 
 async def test_a_task_that_closes_its_own_session_continues(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """This is not a loss."""
     async with client.session() as session:
         await session.close()
         await asyncio.sleep(0)
-    assert server.sessions == {}
+    assert server.sessions == []
 
 
 async def test_the_next_renewal_reports_a_grant_whose_response_was_lost(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """The network drops the response without a reset."""
     server.hold("orders")
@@ -753,23 +755,23 @@ async def test_the_next_renewal_reports_a_grant_whose_response_was_lost(
     async with client.session(ttl="1s") as session:
         waiting = asyncio.create_task(session.lock("orders", wait="1h").acquire())
         await server.until_seen("POST", "acquire")
-        while not server.locks["orders"].waiters:
+        while not server.waiters:
             await asyncio.sleep(0)
-        server.pass_on(server.locks["orders"])
+        server.release("orders")
         async with asyncio.timeout(20):
             token = await waiting
-        assert server.locks["orders"].holder == (session.id, token)
+        assert server.holder("orders") == (session.id, token)
         assert len({key for _, path, key in server.seen if path.endswith("acquire")}) == 1
 
 
 async def test_the_next_renewal_reports_a_released_lock(
-    server: SmallServer, client: Client
+    server: ProxiedNode, client: Client
 ) -> None:
     """An operator releases one of two locks. Its body is cancelled, and the other one continues."""
 
     async def work(session: Session) -> None:
         async with session.lock("orders"), asyncio.timeout(20):
-            server.pass_on(server.locks["orders"])
+            server.release("orders")
             await asyncio.Event().wait()
 
     async with client.session(ttl="1s") as session, session.lock("stock") as stock:
@@ -822,7 +824,7 @@ async def test_an_offer_is_lost_while_another_session_issues_the_ticket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It is held again when the other session has ended."""
-    monkeypatch.setattr(holdings, "OFFER_CHECK_MS", 20)
+    monkeypatch.setattr(tickets, "OFFER_CHECK_MS", 20)
     told: asyncio.Queue[str] = asyncio.Queue()
     async with (
         running_node() as place,
@@ -855,7 +857,7 @@ async def test_units_are_lost_if_an_operator_releases_some(
         async def work() -> None:
             async with units:
                 await units.release(1)
-                await session._compare(10_000)
+                await session._lease.compare(10_000)
                 assert (units.state, units.units) == ("held", 2)
                 body = {"session": session.id, "token": units.token, "units": 1}
                 path = "/v1/semaphores/s/release"
@@ -936,13 +938,13 @@ async def test_a_restarted_worker_takes_its_session_over() -> None:
 
 
 async def test_a_lost_session_is_closed_after_the_outage(
-    server: SmallServer, client: Client, monkeypatch: pytest.MonkeyPatch
+    server: ProxiedNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster's clock stands still during the outage, so its TTL would start again."""
-    monkeypatch.setattr(connection, "CLOSE_PAUSE_S", 0.01)
+    monkeypatch.setattr("coterie.client.leases.session.CLOSE_PAUSE_S", 0.01)
 
     async def no_leader(_: str) -> web.Response:
-        return problem(503, "no_leader")
+        return problem("no_leader")
 
     session = client.session(ttl="1s")
 
@@ -969,5 +971,5 @@ async def test_a_session_compares_all_pages(monkeypatch: pytest.MonkeyPatch) -> 
             await lock.acquire()
         body = {"session": session.id, "token": locks[3].token}
         await real.call(Request("POST", "/v1/locks/d/release", body))
-        await session._compare(60_000)
+        await session._lease.compare(60_000)
         assert [lock.name for lock in locks if lock.state == "lost"] == ["d"]

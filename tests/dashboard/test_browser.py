@@ -20,7 +20,7 @@ from aiohttp import web
 from playwright.async_api import Error, Locator, Page, expect
 
 from coterie.api.locks import AcquireLocks
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc.requests import Request
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools

@@ -6,35 +6,33 @@ import inspect
 import re
 from functools import cache
 
-from coterie.client import aio, fifos, holdings, jobs, rooms, semaphores, session, tasks
-from coterie.client.sync import SyncClient, SyncSession
-from coterie.client.workers import elections
+import coterie
 from tests.docs.pages import PAGES, ROOT
 
 # Classes by the names of variables in the examples.
 KINDS: dict[str, tuple[type, ...]] = {
-    "client": (aio.Client, SyncClient),
-    "session": (session.Session, SyncSession),
-    "provider": (session.Session,),
-    "consumer": (session.Session,),
-    "lock": (holdings.Lock,),
-    "units": (holdings.Units,),
-    "claim": (holdings.Claim,),
-    "offer": (holdings.Offer,),
-    "turn": (fifos.Turn,),
-    "checkout": (fifos.Fifo,),
-    "place": (rooms.Place,),
-    "room": (rooms.Room,),
-    "semaphore": (semaphores.Semaphore,),
-    "tube": (jobs.Tube,),
-    "job": (jobs.Job,),
-    "worker": (jobs.Worker,),
-    "pool": (tasks.Pool,),
-    "task": (tasks.Task,),
-    "runner": (tasks.Runner,),
-    "election": (elections.Election,),
-    "leadership": (elections.Candidacy,),
-    "leading": (elections.Candidacy,),
+    "client": (coterie.Client, coterie.SyncClient),
+    "session": (coterie.Session, coterie.SyncSession),
+    "provider": (coterie.Session,),
+    "consumer": (coterie.Session,),
+    "lock": (coterie.Lock,),
+    "units": (coterie.Units,),
+    "claim": (coterie.Claim,),
+    "offer": (coterie.Offer,),
+    "turn": (coterie.Turn,),
+    "checkout": (coterie.Fifo,),
+    "place": (coterie.Place,),
+    "room": (coterie.Room,),
+    "semaphore": (coterie.Semaphore,),
+    "tube": (coterie.Tube,),
+    "job": (coterie.Job,),
+    "worker": (coterie.Worker,),
+    "pool": (coterie.Pool,),
+    "task": (coterie.Task,),
+    "runner": (coterie.Runner,),
+    "election": (coterie.Election,),
+    "leadership": (coterie.Candidacy,),
+    "leading": (coterie.Candidacy,),
 }
 _USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!(?:py|md|go|log)\b)([a-z_]+)\b(?![./-]\w)")
 

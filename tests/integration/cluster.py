@@ -25,8 +25,9 @@ from typing import Any
 import aiohttp
 
 from coterie.client.aio import Client
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import Policy, path_of
+from coterie.client.rpc.requests import path_of
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import Policy
 from coterie.config.values import Address
 from coterie.errors import CoterieError
 from coterie.launcher import processes
@@ -333,7 +334,7 @@ class Cluster(LocalCluster):
 
     # State.
 
-    async def state(self, name: str) -> ClusterState | None:
+    async def state(self, name: str) -> ClusterView | None:
         """Return the cluster as seen by a node; None if the node is not running."""
         url, most_ms = self.members[name].url, LOOK.attempt_ms
         try:
@@ -347,7 +348,7 @@ class Cluster(LocalCluster):
         progress.reached((self.folder, name, "commit"), state.commit)
         return state
 
-    async def until_ready(self, *names: str, within_s: float = STILL_S) -> ClusterState:
+    async def until_ready(self, *names: str, within_s: float = STILL_S) -> ClusterView:
         """Wait until these nodes are ready and know one leader; by default, all running nodes.
 
         Args:
@@ -355,7 +356,7 @@ class Cluster(LocalCluster):
         """
         expected = names or self.running
 
-        async def ready() -> ClusterState | None:
+        async def ready() -> ClusterView | None:
             self.check_none_crashed()
             ended = [name for name in expected if name not in self.running]
             assert not ended, f"{ended} ended"
@@ -385,21 +386,21 @@ class Cluster(LocalCluster):
         leader = await self.leader()
         return leader, [name for name in self.members if name != leader]
 
-    async def see(self, name: str) -> ClusterState:
+    async def see(self, name: str) -> ClusterView:
         """Return the cluster as seen by a node, which must respond."""
 
-        async def seen() -> ClusterState | None:
+        async def seen() -> ClusterView | None:
             return await self.state(name)
 
         return await until(seen, f"an answer of {name}")
 
-    async def agree(self) -> ClusterState:
+    async def agree(self) -> ClusterView:
         """Wait until all nodes have applied the same entries, and check that their state is equal.
 
         No client may send requests meanwhile.
         """
 
-        async def level() -> ClusterState | None:
+        async def level() -> ClusterView | None:
             self.check_none_crashed()
             states = await asyncio.gather(*(self.state(name) for name in self.members))
             found = [state for state in states if state is not None]

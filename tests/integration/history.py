@@ -15,7 +15,8 @@ from types import TracebackType
 from typing import Self
 
 from coterie.client.aio import Client
-from coterie.client.rpc.retry import Policy, path_of
+from coterie.client.rpc.requests import path_of
+from coterie.client.rpc.retry import Policy
 from coterie.errors import Refused
 from jepsen.progress import progress, until
 from tests.integration.cluster import CALL_S, NAMES, Cluster, Reply

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from jepsen.progress import progress, until
 from tests.integration.cluster import NAMES, Cluster, Line, Reply, repeated, started
 from tests.integration.crowds import (

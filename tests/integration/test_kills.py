@@ -10,7 +10,7 @@ import pytest
 
 from coterie.client.aio import Client
 from coterie.client.rpc.events import Event
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.crowds import Watcher, places, streams

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from coterie.config.values import Address
 from coterie.fronts.registry import MODULES
 from jepsen.progress import progress, until

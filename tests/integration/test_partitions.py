@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, Reply, repeated, started
 from tests.integration.history import Load, Reads, hold, leave

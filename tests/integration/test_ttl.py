@@ -10,7 +10,7 @@ import random
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from tests.integration.cluster import NAMES, Cluster, Reply, started
 
 SESSIONS = 60

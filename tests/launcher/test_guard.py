@@ -27,7 +27,7 @@ from tests.cli.running import (
     rest_of,
     seen_at,
 )
-from tests.client.small_server import SmallServer
+from tests.client.proxied_node import ProxiedNode
 
 # A program that only ends after SIGKILL.
 STUBBORN = "sh -c 'trap \"\" TERM; echo ready; while :; do sleep 0.02; done'"
@@ -46,20 +46,20 @@ class TestEnd:
             f"trap '{tidy}; exit' {number.name[3:]}\necho ready; while :; do sleep 0.02; done\n"
         )
         script = f"sh {tmp_path}/program; true"
-        async with SmallServer() as server, coterie(*locked(server, script, ttl="1m")) as process:
+        async with ProxiedNode() as server, coterie(*locked(server, script, ttl="1m")) as process:
             assert await line_of(process) == "ready"
             process.send_signal(number)
             assert process.stderr is not None
             while b"sh has ended; waiting for sh" not in await process.stderr.readline():
                 assert not process.stderr.at_eof()
-            assert server.locks["a/b"].holder is not None
+            assert server.holder("a/b") is not None
             (tmp_path / "go").touch()
             assert (await rest_of(process))[:2] == (128 + number, "tidy\n")
-            assert server.locks["a/b"].holder is None
+            assert server.holder("a/b") is None
 
     async def test_children_are_stopped_after_the_command(self) -> None:
         """At the deadlines of its last lease; the exit code does not change."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             async with coterie(*locked(server, f"{STUBBORN} & sleep 0.5; exit 3")) as process:
                 assert await line_of(process) == "ready"
                 code, _, err = await rest_of(process)
@@ -71,7 +71,7 @@ class TestEnd:
         """It has left the process session."""
         daemon = f"setsid sh -c 'echo $$ > {tmp_path}/pid; exec sleep 600' > /dev/null 2>&1 &"
         script = f"{daemon} until test -s {tmp_path}/pid; do sleep 0.02; done"
-        async with SmallServer() as server, coterie(*locked(server, script)) as process:
+        async with ProxiedNode() as server, coterie(*locked(server, script)) as process:
             assert await rest_of(process) == (0, "", "")
             os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
 
@@ -93,7 +93,7 @@ class TestForce:
         pipe = tmp_path / "pipe"
         os.mkfifo(pipe)
         async with (
-            SmallServer() as server,
+            ProxiedNode() as server,
             coterie(*locked(server, f"exec >{pipe}; {script}")) as process,
             reading(pipe) as written,
         ):
@@ -105,7 +105,7 @@ class TestForce:
 
     async def test_the_command_ends_with_its_guard(self) -> None:
         """The lock then counts as lost."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             script = f"{STUBBORN} & echo $PPID; wait"
             async with coterie(*locked(server, script)) as process:
                 told = {await line_of(process), await line_of(process)}
@@ -148,7 +148,7 @@ class TestForce:
 
     async def test_these_tests_stop_all_processes(self) -> None:
         """Even if they fail, or the guard was killed."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             script = f"setsid {STUBBORN} & echo $PPID; wait"
             async with coterie(*locked(server, script, ttl="1h")) as process:
                 told = {await line_of(process), await line_of(process)}
@@ -164,7 +164,7 @@ class TestEnvironment:
     async def test_a_job_can_be_stopped_and_continued(self, tmp_path: Path) -> None:
         """With Ctrl-Z and fg in a terminal."""
         ours, theirs = pty.openpty()
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             words = " ".join((*COMMAND, *locked(server, "", ttl="1m")[:-1]))
             script = "echo ready; read -r line; echo got $line"
             job = f"set -m; {words} '{script}'; echo stopped; fg; echo over"
@@ -194,7 +194,7 @@ class TestEnvironment:
         """As with nohup."""
         script = "trap 'exit 9' TERM; echo ready; while :; do sleep 0.02; done"
         async with (
-            SmallServer() as server,
+            ProxiedNode() as server,
             coterie(
                 *locked(server, script),
                 preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_IGN),
@@ -209,7 +209,7 @@ class TestEnvironment:
         """As for `make -j` or `3>log`."""
         with (tmp_path / "log").open("wb") as log:
             async with (
-                SmallServer() as server,
+                ProxiedNode() as server,
                 coterie(
                     *locked(server, f"echo word > /dev/fd/{log.fileno()}"), pass_fds=(log.fileno(),)
                 ) as process,

@@ -16,9 +16,10 @@ import pytest
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
 from coterie.client.refusals import DuplicateKey, LockHeld
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Policy
 from coterie.client.sync.client import SyncJob
-from coterie.client.tasks import Task
+from coterie.client.workers.runner import Task
 from coterie.errors import Indefinite, LockLost, Overloaded, Timeout
 from coterie.testing import VirtualCluster
 from coterie.testing.processes import ProcessCluster

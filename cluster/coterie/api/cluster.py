@@ -5,7 +5,8 @@ These operations are not commands of the state machine.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -99,6 +100,8 @@ class NodeView(msgspec.Struct, frozen=True):
     `expired_certificates` names their settings. These and `storage` are as last reported.
     """
 
+    newer: ClassVar[Mapping[str, int]] = {"expired_certificates": 2}
+
     id: str
     http: str
     state: str
@@ -131,6 +134,10 @@ class ClusterView(msgspec.Struct, frozen=True):
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
     the last connection with an unreachable member was refused, if it was.
     """
+
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("voters", "failures_tolerated", "missing_connections", "refusals"), 2
+    )
 
     cluster: str
     cluster_id: str | None

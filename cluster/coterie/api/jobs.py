@@ -6,7 +6,7 @@ Commands and outcomes have the numbers 80 to 119.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -655,6 +655,8 @@ class TubeView(msgspec.Struct, frozen=True):
     `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: age of the oldest
     ready job, among those of the eight most urgent priorities.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"dead": 2, "oldest_ready_ms": 2}
 
     tube: str
     ready: int = 0

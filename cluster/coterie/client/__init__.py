@@ -1,11 +1,11 @@
-"""The Python SDK: `from coterie import Client, SyncClient`.
+"""The Python SDK. Programs import its names from `coterie`.
 
-It uses the HTTP API, and does not depend on the server.
+It uses the HTTP API, and does not depend on the server. Each layer imports only those before it:
 
-- `core.py`, `lease.py` and `watching.py` decide without I/O: which node to ask and when to repeat a request,
-  when to renew a lease and how long to rely on it, and where to resume a watch.
-- `base_client.py` and `renewer.py` do the I/O and run the timers for them, with asyncio.
-- `aio.py` has the `Client`, which creates all other objects: sessions (`session.py`), and what they hold
-  (`holdings.py`); queues, rooms, jobs, tasks and elections have a module each.
+- `rpc/` sends requests: `Connection`, and the operations and responses that are generated from `api/`.
+- `leases/` renews sessions and reservations, and stops the users of lost grants.
+- Each primitive has a module, such as `locks.py`. `session.py` has the methods that return what a session holds.
+- `workers/` calls functions of the program with jobs, tasks and leaderships.
+- `aio.py` has the `Client`, which creates all other objects.
 - `sync/` has the `SyncClient`, which is generated from the asyncio client.
 """

@@ -16,25 +16,49 @@ All methods raise the errors of `coterie.errors`: `Refused` if the cluster has r
 from __future__ import annotations
 
 import asyncio
+import ssl
 import threading
-from collections.abc import Callable, Mapping
-from typing import Any, Literal
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Literal, Self
 
 from coterie.api.schema.durations import Length
 from coterie.client.fifos import Fifo
-from coterie.client.jobs import Job, OnError, Tube, Worker
+from coterie.client.jobs import Job, Tube
+from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
 from coterie.client.leases.renewer import OnState
+from coterie.client.leases.session import OpenedSession, SessionLease, open_session
 from coterie.client.rooms import Room
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.semaphores import Resource, Semaphore
+from coterie.client.rpc import operations
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.events import WatchItem
+from coterie.client.rpc.payloads import command_of
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.responses import (
+    BatchResult,
+    ClusterView,
+    Explained,
+    LeaderView,
+    LockGranted,
+    LockView,
+    RevokeStatus,
+    TokenChecked,
+)
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
+from coterie.client.semaphores import Semaphore
 from coterie.client.session import Session
-from coterie.client.tasks import Pool, Runner, Task
+from coterie.client.tasks import Pool
+from coterie.client.tickets import Resource
 from coterie.client.workers.attempts import MAX_FAILURES
 from coterie.client.workers.elections import Election
+from coterie.client.workers.runner import Runner, Task
 from coterie.client.workers.service import Handler
+from coterie.client.workers.worker import OnError, Worker
 
 
-class Client(BaseClient):
+class Client:
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
@@ -60,6 +84,51 @@ class Client(BaseClient):
         ...         print(lock.state)
         held
     """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
+        *,
+        policy: Policy | None = None,
+        timeout_ms: int = 10_000,
+        clock: Callable[[], int] = now_ms,
+        tls: ssl.SSLContext | str | Path | None = None,
+        token: str | Path | None = None,
+    ):
+        self._use(
+            Connection(
+                endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
+            )
+        )
+
+    def _use(self, connection: Connection) -> None:
+        self._connection = connection
+        self._new_lease = partial(SessionLease, connection, KeepaliveBatcher(connection))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close all sessions made by `session`, then all connections. Can be called again.
+
+        Sessions opened by `open_session` stay open; close them with `close_session`. Requests in
+        progress have a few seconds to finish. After that, every use of the client raises a
+        `RuntimeError`.
+
+        Examples:
+            >>> await client.close()
+            >>> session.state
+            'free'
+        """
+        await self._connection.close()
+
+    @property
+    def clock(self) -> Callable[[], int]:
+        """The clock of the client, in ms."""
+        return self._connection.clock
 
     def session(
         self,
@@ -89,7 +158,9 @@ class Client(BaseClient):
             held
         """
         return Session(
-            self, ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
+            self._new_lease(
+                ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
+            )
         )
 
     def semaphore(self, name: str) -> Semaphore:
@@ -97,9 +168,9 @@ class Client(BaseClient):
 
         Examples:
             >>> await client.semaphore("gpus").set_limit(4)
-            {'name': 'gpus', 'limit': 4, ...}
+            SemaphoreSet(name='gpus', limit=4, ...)
         """
-        return Semaphore(self, name)
+        return Semaphore(self._connection, name)
 
     def resource(self, name: str) -> Resource:
         """Return a resource, to read its tickets. To claim one, use `session.claim`.
@@ -107,9 +178,9 @@ class Client(BaseClient):
         Examples:
             >>> offer = await session.issue("printers", "floor-1")
             >>> await client.resource("printers").show()
-            {...'floor-1'...}
+            ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
-        return Resource(self, name)
+        return Resource(self._connection, name)
 
     def fifo(self, name: str) -> Fifo:
         """Return a FIFO queue.
@@ -121,25 +192,25 @@ class Client(BaseClient):
             ...     print(turn.state)
             held
         """
-        return Fifo(self, name)
+        return Fifo(self._connection, name)
 
     def room(self, name: str) -> Room:
         """Return a waiting room.
 
         Examples:
             >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
+            RoomSet(room='sale', window_size=100, ...)
         """
-        return Room(self, name)
+        return Room(self._connection, name)
 
     def tube(self, name: str) -> Tube:
         """Return a tube of jobs.
 
         Examples:
             >>> await client.tube("mail").put("welcome")
-            PutJob(job=..., tube='mail', state='ready')
+            JobPut(job=..., tube='mail', state='ready')
         """
-        return Tube(self, name)
+        return Tube(self._connection, name)
 
     def worker(
         self,
@@ -175,7 +246,7 @@ class Client(BaseClient):
             welcome
         """
         return Worker(
-            self,
+            self._connection,
             *tubes,
             handle=handle,
             concurrency=concurrency,
@@ -191,9 +262,9 @@ class Client(BaseClient):
 
         Examples:
             >>> await client.pool("imports").put(["customers", "orders"])
-            {'pool': 'imports', 'added': 2, ...}
+            TasksPut(pool='imports', added=2, ...)
         """
-        return Pool(self, name)
+        return Pool(self._connection, name)
 
     def runner(
         self,
@@ -234,7 +305,7 @@ class Client(BaseClient):
             orders
         """
         return Runner(
-            self,
+            self._new_lease,
             pool,
             concurrency=concurrency,
             ttl=ttl,
@@ -271,5 +342,284 @@ class Client(BaseClient):
             leading scheduler
         """
         return Election(
-            self, group, name=name, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
+            self._connection,
+            self._new_lease,
+            group,
+            name=name,
+            ttl=ttl,
+            on_elected=on_elected,
+            on_deposed=on_deposed,
         )
+
+    # Single requests.
+
+    async def open_session(
+        self,
+        *,
+        ttl_ms: int,
+        name: str | None = None,
+        meta: Mapping[str, object] | None = None,
+        timeout_ms: int | None = None,
+    ) -> OpenedSession:
+        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000, name="importer")
+            >>> opened.expires_in_ms
+            60000
+        """
+        return await open_session(self._connection, ttl_ms, name, meta, timeout_ms)
+
+    async def keepalive(
+        self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> RenewedSession:
+        """Renew a session for its whole TTL.
+
+        Raises:
+            Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: nothing was renewed, because the session must release `grants` first.
+
+        Examples:
+            >>> renewed = await client.keepalive(session.id)
+            >>> renewed.expires_in_ms
+            10000
+        """
+        return await renew_session(self._connection, session, timeout_ms, policy)
+
+    async def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
+        """Close a session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.close_session(opened.session)
+        """
+        await self._connection.call(operations.close_session(session), timeout_ms=timeout_ms)
+
+    async def revoke_session(
+        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
+    ) -> RevokeStatus:
+        """Make the client of a session stop and close it; it cannot be renewed any more.
+
+        The other arguments are those of `revoke`.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.revoke_session(opened.session, force=True)
+            RevokeStatus(ended=True, ends_within_ms=0, holders=[...])
+        """
+        request = operations.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
+        return await self._connection.send(request)
+
+    async def acquire(
+        self,
+        session: str,
+        name: str,
+        *,
+        wait_ms: int = 0,
+        is_shared: bool = False,
+        priority: int = 0,
+        timeout_ms: int | None = None,
+    ) -> LockGranted:
+        """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
+
+        Raises:
+            Refused: `lock_held` with the holder, or `session_expired`.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> await client.acquire(opened.session, "orders", wait_ms=5_000)
+            LockGranted(name='orders', session=..., token=..., mode='exclusive')
+        """
+        mode = "shared" if is_shared else None
+        request = operations.acquire_lock(
+            name, session=session, wait_ms=wait_ms, mode=mode, priority=priority or None
+        )
+        call = self._connection.long_poll if wait_ms else self._connection.call
+        return request.decode(await call(request, timeout_ms=timeout_ms))
+
+    async def release(
+        self, session: str, name: str, token: int, *, timeout_ms: int | None = None
+    ) -> None:
+        """Release a lock acquired by `acquire`.
+
+        Raises:
+            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> grant = await client.acquire(opened.session, "orders")
+            >>> await client.release(opened.session, "orders", grant.token)
+        """
+        request = operations.release_lock(name, session=session, token=token)
+        await self._connection.call(request, timeout_ms=timeout_ms)
+
+    async def revoke(
+        self,
+        name: str,
+        token: int | None = None,
+        *,
+        reason: str | None = None,
+        force: bool = False,
+        wait_ms: int = 0,
+    ) -> RevokeStatus:
+        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
+
+        Args:
+            token: only this grant; by default, all.
+            reason: shown to the holder.
+            force: take the lock at once. The holder may still be working, so there can be two.
+            wait_ms: how long to wait for the end of the grants.
+
+        Raises:
+            StaleToken: the lock is held, but not with this token.
+
+        Examples:
+            >>> opened = await client.open_session(ttl_ms=60_000)
+            >>> grant = await client.acquire(opened.session, "orders")
+            >>> await client.revoke("orders", reason="deploy 812")
+            RevokeStatus(ended=False, ends_within_ms=..., holders=[...])
+        """
+        request = operations.revoke_lock(
+            name, token=token, reason=reason, force=force, wait_ms=wait_ms
+        )
+        return await self._connection.send(request)
+
+    async def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenChecked:
+        """Return whether a fencing token belongs to a current grant of the lock.
+
+        Examples:
+            >>> async with session.lock("orders") as lock:
+            ...     await client.check("orders", lock.token)
+            TokenChecked(valid=True, current_token=...)
+        """
+        request = operations.check_lock(name, token=token)
+        return await self._connection.send(request, timeout_ms=timeout_ms)
+
+    async def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+
+        Examples:
+            >>> await client.lock("orders")
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return await self._connection.send(operations.get_lock(name), timeout_ms=timeout_ms)
+
+    async def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
+        """Return the state of the cluster, as the responding node sees it.
+
+        Examples:
+            >>> state = await client.cluster()
+            >>> state.leader
+            'n1'
+        """
+        return await self._connection.send(operations.get_cluster(), timeout_ms=timeout_ms)
+
+    async def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> LeaderView:
+        """Transfer the leadership to a node, or to the most suitable one.
+
+        Raises:
+            NodeNotFound: the cluster has no such node.
+
+        Examples:
+            >>> await client.transfer("n1")
+            LeaderView(leader='n1', term=...)
+        """
+        request = operations.transfer_leadership(to=to)
+        return await self._connection.send(request, timeout_ms=timeout_ms)
+
+    async def explain(
+        self, session: str, want: str | None = None, *, timeout_ms: int | None = None
+    ) -> Explained:
+        """Explain why a session has to wait: who blocks it, since when, and what would help.
+
+        Args:
+            session: id of the session.
+            want: a path such as `/locks/orders`; by default, everything the session waits for.
+
+        Examples:
+            >>> async with client.session(name="importer") as other, other.lock("orders"):
+            ...     await client.explain(session.id, "/locks/orders")
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
+        """
+        request = operations.explain_wait(session=session, want=want)
+        return await self._connection.send(request, timeout_ms=timeout_ms)
+
+    async def batch(
+        self,
+        commands: Iterable[Mapping[str, object]],
+        *,
+        atomic: bool = False,
+        timeout_ms: int | None = None,
+    ) -> list[BatchResult]:
+        """Run several commands in one step.
+
+        Args:
+            commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
+                fields of the request body next to `call`.
+            atomic: run either all commands or none.
+
+        Returns:
+            the response to each command, in the same order.
+
+        Raises:
+            BatchRefused: the batch is atomic, and a command was refused.
+
+        Examples:
+            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
+            >>> [result.status for result in await client.batch(puts)]
+            [201, 201]
+        """
+        request = operations.run_batch(
+            commands=[command_of(each) for each in commands], atomic=atomic
+        )
+        return (await self._connection.send(request, timeout_ms=timeout_ms)).answers
+
+    def watch(
+        self,
+        *paths: str,
+        session: str | None = None,
+        after: int | None = None,
+        silent_ms: int = 12_000,
+    ) -> AsyncGenerator[WatchItem, None]:
+        """Yield events as they happen. After a failure, the watch continues at another node.
+
+        Args:
+            paths: yield only events of these paths, such as `/locks/orders`. A path that ends with `/`
+                or `*` is a prefix, such as `/locks/` or `/locks/ord*`.
+            session: yield only events of this session.
+            after: log position after which to start; by default, now.
+            silent_ms: time without data after which the connection counts as broken. Nodes send a
+                comment every 5 s.
+
+        Yields:
+            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
+            again.
+
+        Raises:
+            Refused: the request is invalid.
+
+        Examples:
+            >>> token = await session.lock("orders").acquire()
+            >>> async for event in client.watch("/locks/", after=0):
+            ...     print(event.what, event.path)
+            ...     break
+            granted /locks/orders
+        """
+        return self._connection.watch(*paths, session=session, after=after, silent_ms=silent_ms)
+
+    async def call(
+        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> Response:
+        """Send any request, and repeat it after failures if that is safe.
+
+        Args:
+            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
+            timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
+            policy: retry policy of this call, instead of the client's.
+
+        Examples:
+            >>> response = await client.call(Request("GET", "/v1/locks?prefix=orders"))
+            >>> response.body["locks"]
+            []
+        """
+        return await self._connection.call(request, timeout_ms=timeout_ms, policy=policy)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, ClassVar, cast
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, ClassVar
 
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.holdings import NOT_HELD, HeldBySession
+from coterie.client.leases.grants import NOT_HELD, HeldBySession
 from coterie.client.leases.held import Grant
 from coterie.client.leases.renewer import OnState
-from coterie.client.leases.session import BaseSession
-from coterie.client.rpc.retry import POLL_MS_MOST, Request, new_key, path_of
+from coterie.client.leases.session import SessionLease
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import ApiRequest
+from coterie.client.rpc.responses import BarrierLeft
+from coterie.client.rpc.retry import POLL_MS_MOST
 from coterie.errors import Refused
 
 
@@ -29,7 +33,7 @@ class Barrier(HeldBySession):
 
     def __init__(
         self,
-        session: BaseSession,
+        session: SessionLease,
         name: str,
         size: int,
         *,
@@ -56,33 +60,34 @@ class Barrier(HeldBySession):
             ...     await barrier.finish(wait="10m")
             0
         """
-        own, client = self._own(), self.session.client
-        grant = own._current_grant()
-        request = own._release_request(grant)
-        until_ms = client.clock() + ms_of(wait, "wait")
+        return await self._own()._finish(wait)
+
+    async def _finish(self, wait: Length) -> int:
+        grant = self._current_grant()
+        until_ms = self._connection.clock() + ms_of(wait, "wait")
         remaining = None
         while remaining != 0:
-            left_ms = max(0, until_ms - client.clock())
+            left_ms = max(0, until_ms - self._connection.clock())
             wait_ms = min(left_ms, POLL_MS_MOST)
-            body = {**cast(dict[str, Any], request.body), "wait": f"{wait_ms}ms"}
-            asking = Request("POST", request.path, body, key=new_key(), wait_ms=wait_ms)
-            own._is_finishing = True
+            self._is_finishing = True
             try:
-                remaining = (await client.call(asking)).body["remaining"]
+                remaining = (
+                    await self._connection.send(self._release_request(grant, wait_ms))
+                ).remaining
             except Refused as error:
                 if remaining is None and error.code in NOT_HELD:
-                    own._lose(error.detail)
-                    raise own._loss() from error
+                    self._lose(error.detail)
+                    raise self._loss() from error
                 if error.code != "not_holder":
                     raise
                 # All have left since the last request.
                 remaining = 0
             finally:
-                own._is_finishing = False
-            own._finished = grant
+                self._is_finishing = False
+            self._finished = grant
             if left_ms <= wait_ms:
                 break
-        await own._release()
+        await self._release()
         return int(remaining or 0)
 
     def _compare(self, grant: Grant, units: Mapping[int, int]) -> None:
@@ -90,11 +95,15 @@ class Barrier(HeldBySession):
         if not self._is_finishing:
             super()._compare(grant, units)
 
-    def _acquire_request(self) -> tuple[str, dict[str, object]]:
-        return path_of("barriers", self.name, "enter"), {"size": self._size}
+    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
+        return partial(
+            operations.enter_barrier, self.name, session=self._session.id, size=self._size
+        )
 
-    def _release_request(self, grant: Grant) -> Request:
-        return self._request(path_of("barriers", self.name, "leave"), token=grant.token)
+    def _release_request(self, grant: Grant, wait_ms: int | None = None) -> ApiRequest[BarrierLeft]:
+        return operations.leave_barrier(
+            self.name, session=self._session.id, token=grant.token, wait_ms=wait_ms
+        )
 
     async def _send_release(self, grant: Grant) -> Refused | None:
         if grant is self._finished:
@@ -104,8 +113,8 @@ class Barrier(HeldBySession):
         return None if refusal is not None and refusal.code == "not_holder" else refusal
 
     async def _is_valid(self, grant: Grant) -> bool:
-        shown = await self.session.client.call(Request("GET", path_of("barriers", self.name)))
-        return any(member["token"] == grant.token for member in shown.body["members"])
+        view = await self._connection.send(operations.get_barrier(self.name))
+        return any(member.token == grant.token for member in view.members)
 
     def _exclusive_names(self) -> tuple[str, ...]:
         return (f"barrier\0{self.name}",)

@@ -9,16 +9,21 @@ pay(cart, turn.token)
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Acquirable, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
-from coterie.client.refusals import NotFound, NotYourTurn
-from coterie.client.rpc.retry import POLL_MS_MOST, Request, is_refused, new_key, path_of
+from coterie.client.refusals import NotYourTurn
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
+from coterie.client.rpc.retry import POLL_MS_MOST, is_refused
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.
@@ -43,8 +48,6 @@ class Fifo(BaseObject):
         held
     """
 
-    collection: ClassVar[str] = "fifos"
-
     async def create(
         self,
         *,
@@ -53,7 +56,7 @@ class Fifo(BaseObject):
         done_timeout: Length | None = None,
         unused_destroy_timeout: Length | None = None,
         allow_overrides: bool | None = None,
-    ) -> dict[str, Any]:
+    ) -> FifoCreated:
         """Create the queue. If it exists with the same settings, this has no effect.
 
         Args:
@@ -68,26 +71,24 @@ class Fifo(BaseObject):
 
         Examples:
             >>> await client.fifo("checkout").create(done_timeout="2m")
-            {...'done_timeout_ms': 120000, ...}
+            FifoCreated(...done_timeout_ms=120000, ...)
         """
-        body: dict[str, object] = {"name": self.name}
         timeouts = {
             "wait_timeout": wait_timeout,
             "accept_timeout": accept_timeout,
             "done_timeout": done_timeout,
             "unused_destroy_timeout": unused_destroy_timeout,
         }
-        body |= {
-            name: f"{ms_of(timeout, name)}ms"
+        fields = {
+            f"{name}_ms": ms_of(timeout, name)
             for name, timeout in timeouts.items()
             if timeout is not None
         }
-        if allow_overrides is not None:
-            body["allow_overrides"] = allow_overrides
-        request = Request("POST", path_of("fifos"), body, key=new_key())
-        return (await self.client.call(request)).body
+        return await self._connection.send(
+            operations.create_fifo(name=self.name, allow_overrides=allow_overrides, **fields)
+        )
 
-    async def show(self) -> dict[str, Any]:
+    async def show(self) -> FifoView:
         """Return the settings and the first page of the queue.
 
         Raises:
@@ -96,9 +97,9 @@ class Fifo(BaseObject):
         Examples:
             >>> settings = await client.fifo("checkout").create()
             >>> await client.fifo("checkout").show()
-            {'fifo': 'checkout', ...}
+            FifoView(fifo='checkout', ...)
         """
-        return await self._call("GET")
+        return await self._connection.send(operations.get_fifo(self.name))
 
     async def delete(self, *, force: bool = False) -> None:
         """Delete the queue. With `force`, delete it even if it has tickets.
@@ -110,9 +111,7 @@ class Fifo(BaseObject):
             >>> settings = await client.fifo("checkout").create()
             >>> await client.fifo("checkout").delete(force=True)
         """
-        query = "?force=true" if force else ""
-        request = Request("DELETE", path_of("fifos", self.name) + query, key=new_key())
-        await self.client.call(request)
+        await self._connection.call(operations.delete_fifo(self.name, force=force or None))
 
     def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> Turn:
         """Return a turn, to be acquired by `async with` or `acquire`.
@@ -128,7 +127,7 @@ class Fifo(BaseObject):
             ...     print(turn.state)
             held
         """
-        return Turn(self, wait=wait, on_state=on_state)
+        return Turn(self._connection, self.name, wait=wait, on_state=on_state)
 
 
 class Turn(Acquirable):
@@ -141,15 +140,22 @@ class Turn(Acquirable):
         >>> settings = await client.fifo("checkout").create()
         >>> async with client.fifo("checkout").turn() as turn:
         ...     await turn.status()
-        {...'state': 'accepted', ...}
+        FifoTicketView(...state='accepted', ...)
     """
 
     kind: ClassVar[str] = "turn"
     ticket: str
 
-    def __init__(self, fifo: Fifo, *, wait: Length | None = None, on_state: OnState | None = None):
-        super().__init__(fifo.name, on_state=on_state)
-        self.fifo = fifo
+    def __init__(
+        self,
+        connection: Connection,
+        name: str,
+        *,
+        wait: Length | None = None,
+        on_state: OnState | None = None,
+    ):
+        super().__init__(name, on_state=on_state)
+        self._connection = connection
         self._wait = wait
 
     def _clear(self) -> None:
@@ -163,37 +169,36 @@ class Turn(Acquirable):
             raise RuntimeError("the turn is not acquired; use `async with` or `await acquire()`")
         return self._own_renewer
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> FifoTicketView:
         """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
 
         Examples:
             >>> settings = await client.fifo("checkout").create()
             >>> async with client.fifo("checkout").turn() as turn:
             ...     await turn.status()
-            {...'state': 'accepted', ...}
+            FifoTicketView(...state='accepted', ...)
         """
-        return await self.fifo._call("GET", None, "tickets", self.ticket)
+        return await self._connection.send(operations.get_fifo_ticket(self.name, self.ticket))
 
     async def _acquire(self, wait: Length | None) -> int:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
-        client = self.fifo.client
         wait = self._wait if wait is None else wait
-        until_ms = None if wait is None else client.clock() + ms_of(wait, "wait")
-        request = Request("POST", path_of("fifos", self.name, "tickets"), {}, key=new_key())
+        until_ms = None if wait is None else self._connection.clock() + ms_of(wait, "wait")
+        request = operations.join_fifo(self.name)
         try:
-            self.ticket = (await client.call(request)).body["ticket"]
+            self.ticket = (await self._connection.send(request)).ticket
         except (asyncio.CancelledError, Indefinite):
             # There may be a ticket. When its turn came, it would block the queue.
-            client._in_background(self._leave_unknown(request))
+            self._connection.in_background(self._leave_unknown(request))
             raise
         try:
             token = await self._accept(until_ms)
             lease = await self._lease()
         except BaseException:
-            client._in_background(self._leave_queue(self.ticket))
+            self._connection.in_background(self._leave_queue(self.ticket))
             raise
         self._why_lost = None
-        self._grant = Grant(token, {"ticket": self.ticket})
+        self._grant = Grant(token)
         self._own_renewer = LeaseRenewer(
             lease,
             kind=self.kind,
@@ -201,12 +206,12 @@ class Turn(Acquirable):
             token=token,
             # A turn ends by itself, so it needs no owner.
             owner=Owner(None, self),
-            clock=client.clock,
+            clock=self._connection.clock,
             renew=_checking(self),
             lost_codes=TURN_ENDED,
             on_state=self._on_state,
         )
-        client._lose_with_cluster(self._own_renewer)
+        self._connection.lose_with_cluster(self._own_renewer)
         self._own_renewer.start()
         self._raise_if_lost()
         return token
@@ -221,10 +226,9 @@ class Turn(Acquirable):
         if self._scope is not None:
             self._scope.disarm()
         self._renewer.stop()
-        path = path_of("fifos", self.name, "tickets", self.ticket, "done")
-        request = Request("POST", path, {"token": grant.token}, key=new_key())
-        limit_ms = max(1_000, self._renewer.lease.ends_ms - self.fifo.client.clock())
-        finishing = self.fifo.client._in_background(self._finish(request, limit_ms))
+        request = operations.finish_turn(self.name, self.ticket, token=grant.token)
+        limit_ms = max(1_000, self._renewer.lease.ends_ms - self._connection.clock())
+        finishing = self._connection.in_background(self._finish(request, limit_ms))
         await asyncio.wait({finishing}, timeout=RELEASE_TIMEOUT_MS / 1_000)
         # The task is cancelled if the client is closed.
         if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
@@ -233,29 +237,24 @@ class Turn(Acquirable):
 
     async def _accept(self, until_ms: int | None) -> int:
         """Wait for the turn, and return its fencing token."""
-        client = self.fifo.client
-        path = path_of("fifos", self.name, "tickets", self.ticket, "wait")
         while True:
             left_ms = POLL_MS_MOST
             if until_ms is not None:
-                left_ms = min(left_ms, max(0, until_ms - client.clock()))
+                left_ms = min(left_ms, max(0, until_ms - self._connection.clock()))
             # Repeating the request returns the same turn.
-            request = Request(
-                "POST", path, {"wait": f"{left_ms}ms"}, wait_ms=left_ms, is_repeatable=True
-            )
+            request = operations.await_turn(self.name, self.ticket, wait_ms=left_ms).without_key()
             try:
-                token: int = (await client.call(request)).body["token"]
+                return (await self._connection.send(request)).token
             except Refused as error:
-                is_late = until_ms is not None and client.clock() >= until_ms
+                is_late = until_ms is not None and self._connection.clock() >= until_ms
                 if error.code == "withdrawn" or (isinstance(error, NotYourTurn) and not is_late):
                     continue
                 raise
-            return token
 
     async def _lease(self) -> Lease:
         """Read the remaining time of the turn, which has started while the client waited."""
-        sent_ms = self.fifo.client.clock()
-        ends_in_ms = (await self.status())["ends_in_ms"]
+        sent_ms = self._connection.clock()
+        ends_in_ms = (await self.status()).ends_in_ms
         return Lease(
             YEAR_MS if ends_in_ms is None else ends_in_ms,
             sent_ms=sent_ms,
@@ -265,7 +264,7 @@ class Turn(Acquirable):
 
     async def _finish(self, request: Request, limit_ms: int) -> Refused | None:
         try:
-            await self.fifo.client.call(request, timeout_ms=limit_ms)
+            await self._connection.call(request, timeout_ms=limit_ms)
         except Refused as error:
             return error
         except CoterieError:
@@ -273,24 +272,20 @@ class Turn(Acquirable):
             return None
         return None
 
-    async def _leave_unknown(self, request: Request) -> None:
+    async def _leave_unknown(self, request: ApiRequest[FifoJoined]) -> None:
         """Delete the ticket of a request whose outcome is unknown."""
         try:
-            response = await self.fifo.client.call(request, timeout_ms=RELEASE_TIMEOUT_MS)
-            ticket: str = response.body["ticket"]
+            joined = await self._connection.send(request, timeout_ms=RELEASE_TIMEOUT_MS)
         except CoterieError:
             # It ends after `wait_timeout`.
             return
-        await self._leave_queue(ticket)
+        await self._leave_queue(joined.ticket)
 
     async def _leave_queue(self, ticket: str) -> None:
-        path = path_of("fifos", self.name, "tickets", ticket)
-        try:
-            await self.fifo.client.call(
-                Request("DELETE", path, key=new_key()), timeout_ms=RELEASE_TIMEOUT_MS
+        with contextlib.suppress(CoterieError):
+            await self._connection.call(
+                operations.leave_fifo(self.name, ticket), timeout_ms=RELEASE_TIMEOUT_MS
             )
-        except (NotFound, CoterieError):
-            return
 
     def _forgotten(self) -> None:
         if self._own_renewer is not None:
@@ -299,16 +294,16 @@ class Turn(Acquirable):
 
 def _checking(turn: Turn) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that checks a turn instead of renewing it, without a reference to it."""
-    client = turn.fifo.client
-    request = Request("GET", path_of("fifos", turn.name, "tickets", turn.ticket))
+    connection = turn._connection
+    request = operations.get_fifo_ticket(turn.name, turn.ticket)
 
     async def check(timeout_ms: int) -> Renewal:
         try:
-            await client.call(request, timeout_ms=timeout_ms)
+            await connection.call(request, timeout_ms=timeout_ms)
         except CoterieError as error:
             if is_refused(error) and error.code in TURN_ENDED:
                 raise
         # It does not extend the turn.
-        return Renewal(expires_in_ms=0, sent_ms=client.clock())
+        return Renewal(expires_in_ms=0, sent_ms=connection.clock())
 
     return check

@@ -3,13 +3,11 @@
     tube = client.tube("mail")
     await tube.put("welcome ann@example.com", delay="10m", key="welcome ann")
 
-    async def send(job):
-        mail(job.body)                       # returns: done; raises: retried later
+    for job in await tube.reserve(wait="10s"):
+        async with job:
+            mail(job.body)                   # ends: done; raises: released
 
-    worker = client.worker("mail", handle=send, concurrency=4)
-    await worker.run()                       # until cancelled or `stop`
-
-A reservation is renewed while its handler runs. It therefore lasts as long as the work takes, and ends when
+A reservation is renewed inside `async with`. It therefore lasts as long as the work takes, and ends when
 the process dies. Jobs are delivered at least once; `job.token` is a fencing token.
 """
 
@@ -20,54 +18,31 @@ import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
-from functools import partial
-from typing import Any, ClassVar, Literal, Self, TypeAlias, TypedDict
-from urllib.parse import quote
+from typing import Any, ClassVar, Self, TypeAlias
 
-import msgspec
-
-from coterie.api.schema.durations import Length, ms_of, spell
-from coterie.client.failures import failure_of
-from coterie.client.leases.held import Grant
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.renewer import LOG, LeaseRenewer, OnState, Owner, call_safely
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import GrantEnded, Withdrawn
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.rpc.payloads import Payload, payload_in, payload_of
-from coterie.client.rpc.retry import ClientClosed, Request, new_key, path_of, value_of
-from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
-from coterie.client.workers.service import GRACE, Handler, first_of
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.payloads import Payload, failure_of, payload_in, payload_of
+from coterie.client.rpc.requests import ApiRequest, Operation
+from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
+from coterie.client.rpc.retry import ClientClosed
+from coterie.errors import CoterieError, Refused
 
 # Refusals that mean that the reservation has ended.
 RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
 MARGIN_MS_MAX = 5_000
 # Time limit for releasing jobs that no handler will get.
 RELEASE_TIMEOUT_MS = 5_000
-# How long one request of a worker waits for jobs. The next one may go to another node.
-RESERVE_WAIT_MS = 10_000
-PAUSE_MS = 500
-RETRY_MS_MAX = 3_600_000
 
 
 Moment: TypeAlias = datetime | str | float
 """A point in time: a datetime or ISO 8601 text with a time zone, or seconds since 1970."""
-
-
-class DeadLetter(TypedDict):
-    """The tube to which a job is moved after `after` failed attempts."""
-
-    tube: str
-    after: int
-
-
-class PutJob(msgspec.Struct, frozen=True):
-    """A new job. `state` is ready or delayed."""
-
-    job: int
-    tube: str
-    state: str
 
 
 def _checked(letter: DeadLetter) -> DeadLetter:
@@ -83,10 +58,8 @@ class Tube(BaseObject):
 
     Examples:
         >>> await client.tube("mail").put("welcome")
-        PutJob(job=..., tube='mail', state='ready')
+        JobPut(job=..., tube='mail', state='ready')
     """
-
-    collection: ClassVar[str] = "tubes"
 
     async def put(
         self,
@@ -98,7 +71,7 @@ class Tube(BaseObject):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
-    ) -> PutJob:
+    ) -> JobPut:
         """Put a job.
 
         Args:
@@ -116,23 +89,19 @@ class Tube(BaseObject):
 
         Examples:
             >>> await client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
-            PutJob(job=..., tube='mail', state='delayed')
+            JobPut(job=..., tube='mail', state='delayed')
         """
-        fields: dict[str, object] = {"body": payload_of(body)}
-        if priority:
-            fields["priority"] = priority
-        if (delay_ms := ms_of(delay, "delay")) > 0:
-            fields["delay"] = f"{delay_ms}ms"
-        if ttr is not None:
-            fields["ttr"] = f"{ms_of(ttr, 'ttr')}ms"
-        if key is not None:
-            fields["key"] = key
-        if dead_letter is not None:
-            fields["dead_letter"] = _checked(dead_letter)
-        if at is not None:
-            fields["at"] = at
-        request = Request("POST", path_of("tubes", self.name, "jobs"), fields, key=new_key())
-        return value_of(await self.client.call(request), PutJob)
+        request = operations.put_job(
+            self.name,
+            body=payload_of(body),
+            priority=priority,
+            delay_ms=ms_of(delay, "delay") or None,
+            ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
+            key=key,
+            dead_letter=None if dead_letter is None else _checked(dead_letter),
+            at=at,
+        )
+        return await self._connection.send(request)
 
     async def cancel(self, job: int | str) -> bool:
         """Cancel a job by its id or its key.
@@ -146,11 +115,10 @@ class Tube(BaseObject):
             True
         """
         if isinstance(job, int):
-            path = path_of("jobs", str(job))
+            request = operations.cancel_job(job)
         else:
-            path = f"{path_of('tubes', self.name, 'jobs')}?key={quote(job, safe='')}"
-        response = await self.client.call(Request("DELETE", path, key=new_key()))
-        return response.body["cancelled"] is True
+            request = operations.cancel_job_by_key(self.name, key=job)
+        return (await self._connection.send(request)).cancelled
 
     async def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
@@ -164,17 +132,19 @@ class Tube(BaseObject):
             ...         print(job.body, job.attempt)
             welcome 1
         """
-        return await reserve(self.client, (self.name,), wait=wait, limit=limit, on_state=on_state)
+        return await reserve(
+            self._connection, (self.name,), wait=wait, limit=limit, on_state=on_state
+        )
 
-    async def show(self) -> dict[str, Any]:
+    async def show(self) -> TubeView:
         """Return the number of jobs in each state.
 
         Examples:
             >>> put = await client.tube("mail").put("welcome")
             >>> await client.tube("mail").show()
-            {...'ready': 1, ...}
+            TubeView(tube='mail', ready=1, ...)
         """
-        return await self._call("GET")
+        return await self._connection.send(operations.get_tube(self.name))
 
     async def pause(self, length: Length) -> None:
         """Hand out no jobs for this time; 0 ends a pause.
@@ -185,7 +155,9 @@ class Tube(BaseObject):
             >>> await client.tube("mail").reserve()
             []
         """
-        await self._call("PUT", {"for": f"{ms_of(length, 'length')}ms"}, "pause")
+        await self._connection.call(
+            operations.pause_tube(self.name, for_ms=ms_of(length, "length"))
+        )
 
     async def purge(self, state: str | None = None) -> int:
         """Delete the jobs of the tube, and return how many.
@@ -200,16 +172,15 @@ class Tube(BaseObject):
             >>> await client.tube("mail").purge("ready")
             1
         """
-        body = {} if state is None else {"state": state}
-        purged: int = 0
+        purged = 0
         total: int | None = None
         while True:
             # One request deletes a few thousand jobs.
-            found = await self._call("POST", body, "purge")
-            purged += int(found["purged"])
+            found = await self._connection.send(operations.purge_tube(self.name, state=state))
+            purged += found.purged
             if total is None:
-                total = purged + found["left"]
-            if purged >= total or not found["left"]:
+                total = purged + found.left
+            if purged >= total or not found.left:
                 return purged
 
     async def kick(self, most: int = 1) -> int:
@@ -220,8 +191,7 @@ class Tube(BaseObject):
             >>> await client.tube("mail").kick(100)
             1
         """
-        kicked: int = (await self._call("POST", {"bound": most}, "kick"))["kicked"]
-        return kicked
+        return (await self._connection.send(operations.kick_tube(self.name, bound=most))).kicked
 
 
 class Job(Attempt):
@@ -249,34 +219,34 @@ class Job(Attempt):
 
     def __init__(
         self,
-        client: BaseClient,
-        body: dict[str, Any],
+        connection: Connection,
+        reserved: Reservation,
         lease: Lease,
         on_state: OnState | None = None,
     ):
-        super().__init__(str(body["job"]), on_state=on_state)
-        self.client = client
-        self.id: int = body["job"]
-        self.tube: str = body["tube"]
-        self.key: str | None = body.get("key")
-        self.priority: int = body.get("priority", 0)
-        self.attempt: int = body.get("attempt", 1)
-        self.failures: int = body.get("failures", 0)
-        self.dead_letter: DeadLetter | None = body.get("dead_letter")
-        self.body: Any = payload_in(body["body"])
-        self._grant = Grant(body["token"], body)
+        super().__init__(str(reserved.job), on_state=on_state)
+        self._connection = connection
+        self.id: int = reserved.job
+        self.tube: str = reserved.tube
+        self.key: str | None = reserved.key
+        self.priority: int = reserved.priority
+        self.attempt: int = reserved.attempt
+        self.failures: int = reserved.failures
+        self.dead_letter: DeadLetter | None = reserved.dead_letter
+        self.body: Any = payload_in(reserved.body)
+        self._grant = Grant(reserved.token)
         self._own_renewer = LeaseRenewer(
             lease,
             kind=self.kind,
             name=self.name,
-            token=body["token"],
+            token=reserved.token,
             owner=Owner(None, self),
-            clock=client.clock,
-            renew=_touching(client, self.id, body["token"]),
+            clock=connection.clock,
+            renew=_touching(connection, self.id, reserved.token),
             lost_codes=RESERVATION_ENDED,
             on_state=on_state,
         )
-        client._lose_with_cluster(self._own_renewer)
+        connection.lose_with_cluster(self._own_renewer)
 
     @property
     def _renewer(self) -> LeaseRenewer:
@@ -327,7 +297,7 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.done()
         """
-        await self._end("delete", {})
+        await self._end(operations.delete_job)
 
     async def release(
         self,
@@ -353,12 +323,14 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
         """
-        body = _with_error(error)
-        if at is not None:
-            body["at"] = at
-        if (delay_ms := ms_of(delay, "delay")) > 0:
-            body["delay"] = f"{delay_ms}ms"
-        await self._end("release", _with_priority(body, priority))
+        delay_ms = ms_of(delay, "delay") or None
+        await self._end(
+            operations.release_job,
+            priority=priority,
+            delay_ms=delay_ms,
+            error=failure_of(error),
+            at=at,
+        )
 
     async def bury(
         self, *, priority: int | None = None, error: BaseException | None = None
@@ -377,25 +349,18 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.bury(error=ValueError("invalid address"))
         """
-        await self._end("bury", _with_priority(_with_error(error), priority))
+        await self._end(operations.bury_job, priority=priority, error=failure_of(error))
 
-    async def _release_token(self, token: int) -> None:
-        """Release the job for the sync client, unless it has ended."""
-        if self._grant is not None and self._grant.token == token:
-            with contextlib.suppress(CoterieError):
-                await self.release()
-
-    async def _end(self, verb: str, body: dict[str, object]) -> None:
+    async def _end(self, operation: Operation[Any], **fields: object) -> None:
         grant = self._grant
         if grant is None:
             raise RuntimeError(f"job {self.id} is not reserved any more")
         self._raise_if_lost()
-        body = {"token": grant.token, **body}
-        request = Request("POST", path_of("jobs", self.name, verb), body, key=new_key())
+        request = operation(self.id, token=grant.token, **fields)
         # As long as the reservation may last; the response says whether it did.
         limit_ms = max(1_000, self._renewer.left_ms)
         with self._renewer.paused():
-            await self._lost_if_refused(self.client.call(request, timeout_ms=limit_ms))
+            await self._lost_if_refused(self._connection.call(request, timeout_ms=limit_ms))
             self._grant = None
             if self._scope is not None:
                 self._scope.disarm()
@@ -416,29 +381,19 @@ class Job(Attempt):
         self._renewer.stop()
 
 
-def _with_error(error: BaseException | None) -> dict[str, object]:
-    return {} if error is None else {"error": failure_of(error)}
-
-
-def _with_priority(body: dict[str, object], priority: int | None) -> dict[str, object]:
-    return body if priority is None else {**body, "priority": priority}
-
-
-def _touching(client: BaseClient, job: int, token: int) -> Callable[[int], Awaitable[Renewal]]:
+def _touching(connection: Connection, job: int, token: int) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that renews a reservation, without a reference to the job."""
 
     async def touch(timeout_ms: int) -> Renewal:
-        request = Request(
-            "POST", path_of("jobs", str(job), "touch"), {"token": token}, is_repeatable=True
-        )
-        response = await client.call(request, timeout_ms=timeout_ms)
-        return Renewal(response.body["expires_in_ms"], response.last_sent_ms)
+        request = operations.touch_job(job, token=token)
+        response = await connection.call(request, timeout_ms=timeout_ms)
+        return Renewal(request.decode(response).expires_in_ms, response.last_sent_ms)
 
     return touch
 
 
 async def reserve(
-    client: BaseClient,
+    connection: Connection,
     tubes: Sequence[str],
     *,
     wait: Length = 0,
@@ -446,196 +401,66 @@ async def reserve(
     on_state: OnState | None = None,
 ) -> list[Job]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`."""
-    wait_ms = ms_of(wait, "wait")
-    body: dict[str, object] = {"tubes": list(tubes), "limit": limit, "wait": f"{wait_ms}ms"}
-    request = Request("POST", path_of("reserve"), body, key=new_key(), wait_ms=wait_ms)
+    request = operations.reserve_from_tubes(
+        tubes=list(tubes), limit=limit, wait_ms=ms_of(wait, "wait")
+    )
     try:
-        response = await client._long_poll(
-            request, on_unknown=lambda sent: client._in_background(_release_unknown(client, sent))
+        response = await connection.long_poll(
+            request,
+            on_unknown=lambda sent: connection.in_background(_release_unknown(connection, sent)),
         )
     except (Withdrawn, GrantEnded):
         return []
-    bodies = response.body["jobs"]
+    reserved = request.decode(response).jobs
     try:
-        jobs = [await _reserved(client, body, response.first_sent_ms, on_state) for body in bodies]
+        jobs = [
+            await _reserved(connection, each, response.first_sent_ms, on_state) for each in reserved
+        ]
     except asyncio.CancelledError:
-        client._in_background(_release_all(client, bodies))
+        connection.in_background(
+            release_all(connection, [(each.job, each.token) for each in reserved])
+        )
         raise
     return [job for job in jobs if job is not None]
 
 
 async def _reserved(
-    client: BaseClient, body: dict[str, Any], sent_ms: int, on_state: OnState | None
+    connection: Connection, reserved: Reservation, sent_ms: int, on_state: OnState | None
 ) -> Job | None:
     """Return a reserved job, or None if it may not be reserved any more."""
-    lease = Lease(body["ttr_ms"], sent_ms=sent_ms, margin_ms_max=MARGIN_MS_MAX)
-    if client.clock() >= lease.renew_at_ms:
+    lease = Lease(reserved.ttr_ms, sent_ms=sent_ms, margin_ms_max=MARGIN_MS_MAX)
+    if connection.clock() >= lease.renew_at_ms:
         # The request has waited, and it is unknown when the job was reserved. Renew it to be sure.
         try:
-            renewal = await _touching(client, body["job"], body["token"])(lease.interval_ms)
+            renewal = await _touching(connection, reserved.job, reserved.token)(lease.interval_ms)
         except CoterieError:
             # It is released after its TTR. That is better than two workers with the same job.
             return None
         # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
         lease = Lease(renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX)
-    return Job(client, body, lease, on_state)
+    return Job(connection, reserved, lease, on_state)
 
 
-async def _release_unknown(client: BaseClient, request: Request) -> None:
+async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:
     """Release the jobs of an abandoned reserve request, whose outcome is unknown."""
     try:
         async with asyncio.timeout(RELEASE_TIMEOUT_MS / 1_000):
-            response = await client._outcome(request)
+            response = await connection.outcome(request)
+            jobs = [] if response is None else request.decode(response).jobs
     except (TimeoutError, CoterieError, ClientClosed):
         # They are released after their TTR.
         return
-    if response is not None:
-        await _release_all(client, response.body.get("jobs", []))
+    await release_all(connection, [(each.job, each.token) for each in jobs])
 
 
-async def _release_all(client: BaseClient, bodies: list[dict[str, Any]]) -> None:
-    """Release jobs that no handler will get."""
+async def release_all(connection: Connection, jobs: list[tuple[int, int]]) -> None:
+    """Release jobs that no handler will get, given by id and token."""
     try:
         async with asyncio.timeout(RELEASE_TIMEOUT_MS / 1_000):
-            for body in bodies:
-                path = path_of("jobs", str(body["job"]), "release")
-                request = Request("POST", path, {"token": body["token"]}, key=new_key())
+            for job, token in jobs:
                 # One that is not reserved any more does not concern the others.
                 with contextlib.suppress(Refused):
-                    await client.call(request)
+                    await connection.call(operations.release_job(job, token=token))
     except (TimeoutError, CoterieError, ClientClosed):
         # They are released after their TTR.
         return
-
-
-Verdict: TypeAlias = Literal["release", "bury"]
-OnError: TypeAlias = Verdict | Callable[[Job, Exception], Verdict]
-
-
-class Worker(AttemptService):
-    """Reserves jobs, and calls a handler with each.
-
-    Examples:
-        >>> async def send(job):
-        ...     print(job.body)
-        ...     worker.stop()
-        >>> put = await client.tube("mail").put("welcome")
-        >>> worker = client.worker("mail", handle=send, concurrency=4)
-        >>> await worker.run()
-        welcome
-    """
-
-    def __init__(
-        self,
-        client: BaseClient,
-        *tubes: str,
-        handle: Handler[Job],
-        concurrency: int = 1,
-        on_error: OnError = "release",
-        retry: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
-        max_run_time: Length | None = None,
-        on_lost: Callable[[Job], object] | None = None,
-    ):
-        if not tubes:
-            raise ValueError("name at least one tube")
-        super().__init__(
-            f"worker of {', '.join(tubes)}",
-            concurrency=concurrency,
-            retry=retry,
-            retry_ms_max=RETRY_MS_MAX,
-            max_failures=max_failures,
-            max_run_time=max_run_time,
-        )
-        self._client = client
-        self._tubes = tubes
-        self._handle = handle
-        self._on_error = on_error
-        self._on_lost = on_lost
-
-    async def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
-        """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
-
-        If this task is cancelled, the handlers are cancelled as well, and their jobs are released.
-
-        Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that handlers have after a signal, before their jobs are released.
-
-        Raises:
-            Refused: the cluster has refused a request for good.
-
-        Examples:
-            >>> async def send(job):
-            ...     print(job.body)
-            ...     worker.stop()
-            >>> put = await client.tube("mail").put("welcome")
-            >>> worker = client.worker("mail", handle=send, concurrency=4)
-            >>> await worker.run()
-            welcome
-        """
-        async with self._running(signals, grace):
-            while not self._stopping.is_set():
-                if (free := self._concurrency - len(self._busy)) > 0:
-                    await self._unless_stopping(self._reserve(free))
-                else:
-                    await self._unless_stopping(first_of(self._busy))
-            await self._finish_calls()
-
-    async def _reserve(self, limit: int) -> None:
-        """Wait for jobs, and start their handlers."""
-        try:
-            jobs = await reserve(
-                self._client, self._tubes, wait=RESERVE_WAIT_MS / 1_000, limit=limit
-            )
-        except CoterieError as error:
-            if isinstance(error, Refused) and not error.retryable:
-                raise
-            self._log_trouble(error)
-            await asyncio.sleep(PAUSE_MS / 1_000)
-            return
-        self._log_recovery()
-        for job in jobs:
-            task = self._start_call(self._attempt(job, self._handle))
-            task.add_done_callback(partial(self._release_unstarted, job))
-
-    def _release_unstarted(self, job: Job, task: asyncio.Task[None]) -> None:
-        """Release the job of a task that was cancelled before it started."""
-        if task.cancelled() and job.state in {"held", "grace"}:
-            body = {"job": job.id, "token": job.token}
-            self._client._in_background(_release_all(self._client, [body]))
-
-    def _is_over(self, held: Any) -> bool:
-        # The cluster moves a job with a dead letter in time.
-        return held.dead_letter is None and super()._is_over(held)
-
-    def _lost(self, held: Job, loss: LockLost) -> None:
-        if self._on_lost is not None:
-            loop = asyncio.get_running_loop()
-            call_safely(loop, f"on_lost of {held}", self._on_lost, held)
-
-    async def _failed(self, held: Job, error: Exception) -> None:
-        verdict, letter = self._verdict(held, error), held.dead_letter
-        failures, pause_ms = held.failures + 1, self._retry_pause_ms(held)
-        if held.state == "free":
-            self._log_failure(held, error, "its handler had ended the job")
-        elif verdict == "bury" or (letter is None and self._is_last(held)):
-            result = "buried" if verdict == "bury" else f"buried after {failures} failures"
-            self._log_failure(held, error, result)
-            await held.bury(error=error)
-        else:
-            result = f"retried in {spell(pause_ms)}"
-            if letter is not None and failures >= letter["after"]:
-                result = f"moved to {letter['tube']} after {failures} failures"
-            self._log_failure(held, error, result)
-            await held.release(delay=pause_ms / 1_000, error=error)
-
-    def _verdict(self, job: Job, error: Exception) -> Verdict:
-        if isinstance(self._on_error, str):
-            return self._on_error
-        try:
-            return self._on_error(job, error)
-        except Exception as raised:  # noqa: BLE001 - callbacks may raise anything
-            LOG.error("on_error raised for job %s", job.id, exc_info=raised)
-            return "release"

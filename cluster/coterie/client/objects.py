@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, ClassVar
-
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.rpc.retry import Request, new_key, path_of
+from coterie.client.rpc.connection import Connection
 
 
 class BaseObject:
@@ -16,17 +12,6 @@ class BaseObject:
         name: its name.
     """
 
-    # The first part of its path.
-    collection: ClassVar[str]
-
-    def __init__(self, client: BaseClient, name: str):
-        self.client = client
+    def __init__(self, connection: Connection, name: str):
+        self._connection = connection
         self.name = name
-
-    async def _call(
-        self, method: str, body: Mapping[str, object] | None = None, *parts: str
-    ) -> dict[str, Any]:
-        """Send a request for the object, or for a part of it; return the body of the response."""
-        key = None if method == "GET" else new_key()
-        path = path_of(self.collection, self.name, *parts)
-        return (await self.client.call(Request(method, path, body, key=key))).body

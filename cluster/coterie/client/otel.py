@@ -13,14 +13,15 @@ import msgspec
 from opentelemetry import metrics, trace
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.rpc.retry import Request, Response
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.requests import Request, Response
 from coterie.errors import CoterieError, Refused
 
-_CALL = BaseClient.call
+_CALL = Connection.call
 _BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 # After a renewal, a session may read what it holds.
-_RENEWALS = ("/keepalive", "/touch", "GET /v1/sessions/{name}")
+_RENEWALS = ("/keepalive", "/touch", operations.get_session.call.replace("{session}", "{name}"))
 _W3C = TraceContextTextMapPropagator()
 
 
@@ -36,7 +37,7 @@ def instrument(
         meter_provider: by default, the global one.
 
     Examples:
-        >>> from coterie.client import otel
+        >>> from coterie import otel
         >>> otel.instrument()
         >>> otel.uninstrument()
     """
@@ -49,7 +50,7 @@ def instrument(
     )
 
     @wraps(_CALL)
-    async def call(client: BaseClient, request: Request, **options: Any) -> Response:
+    async def call(connection: Connection, request: Request, **options: Any) -> Response:
         path = request.path.partition("?")[0]
         template = _template(request.method, path)
         name = f"{request.method} {template}"
@@ -64,7 +65,7 @@ def instrument(
             request = msgspec.structs.replace(request, traceparent=headers.get("traceparent"))
         started = time.perf_counter()
         try:
-            return await _CALL(client, request, **options)
+            return await _CALL(connection, request, **options)
         except BaseException as error:
             labels["error.type"] = (
                 error.code if isinstance(error, CoterieError) else type(error).__name__
@@ -78,24 +79,24 @@ def instrument(
             span.set_attributes({**labels, "url.path": path})
             span.end()
 
-    BaseClient.call = call  # type: ignore[assignment, method-assign]
+    Connection.call = call  # type: ignore[assignment, method-assign]
 
 
 def uninstrument() -> None:
     """Undo `instrument`.
 
     Examples:
-        >>> from coterie.client import otel
+        >>> from coterie import otel
         >>> otel.uninstrument()
     """
-    BaseClient.call = _CALL  # type: ignore[method-assign]
+    Connection.call = _CALL  # type: ignore[method-assign]
 
 
 def _template(method: str, path: str) -> str:
     """Replace the names in a path, so that the number of time series is limited."""
     parts = path.split("/")
     # Collections and names alternate. The last part of a POST is never a name.
-    first = 4 if path.startswith("/v1/cluster/") else 3
+    first = 4 if path.startswith(operations.get_cluster.path) else 3
     for index in range(first, len(parts) - (method == "POST"), 2):
         parts[index] = "{name}"
     return "/".join(parts)

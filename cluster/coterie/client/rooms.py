@@ -8,14 +8,15 @@ show_shop(place.token)                     # the signed pass
 from __future__ import annotations
 
 import asyncio
-from typing import Any, ClassVar
 
 import msgspec
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import NotYourTurn
-from coterie.client.rpc.retry import Request, new_key, path_of, value_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.responses import PlaceView, RoomSet, RoomView
 from coterie.errors import LockLost
 
 # Limits of the pause between two reads of the status.
@@ -23,34 +24,17 @@ PAUSE_MS_MIN = 100
 PAUSE_MS_MAX = 5_000
 
 
-class PlaceStatus(msgspec.Struct, frozen=True):
-    """The status of a place in a waiting room.
-
-    Attributes:
-        status: waiting, active or expired.
-        ahead: number of waiting places before this one.
-        eta_ms: estimated time until the place is active.
-    """
-
-    position: int
-    status: str
-    ahead: int
-    eta_ms: int
-
-
 class Room(BaseObject):
     """A waiting room.
 
     Examples:
         >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-        {...'window_size': 100, ...}
+        RoomSet(room='sale', window_size=100, ...)
     """
-
-    collection: ClassVar[str] = "rooms"
 
     async def set(
         self, *, window_size: int, window_interval: Length, active_windows: int
-    ) -> dict[str, Any]:
+    ) -> RoomSet:
         """Create the room, or change its settings.
 
         Args:
@@ -60,16 +44,18 @@ class Room(BaseObject):
 
         Examples:
             >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
+            RoomSet(room='sale', window_size=100, ...)
         """
-        body: dict[str, object] = {
-            "window_size": window_size,
-            "window_interval": f"{ms_of(window_interval, 'window_interval')}ms",
-            "active_windows": active_windows,
-        }
-        return await self._call("PUT", body)
+        return await self._connection.send(
+            operations.set_room(
+                self.name,
+                window_size=window_size,
+                window_interval_ms=ms_of(window_interval, "window_interval"),
+                active_windows=active_windows,
+            )
+        )
 
-    async def show(self) -> dict[str, Any]:
+    async def show(self) -> RoomView:
         """Return the settings and counters.
 
         Raises:
@@ -79,9 +65,9 @@ class Room(BaseObject):
             >>> room = client.room("sale")
             >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> await room.show()
-            {'room': 'sale', ...}
+            RoomView(room='sale', ...)
         """
-        return await self._call("GET")
+        return await self._connection.send(operations.get_room(self.name))
 
     async def delete(self) -> None:
         """Delete the room with all its places.
@@ -91,7 +77,7 @@ class Room(BaseObject):
             >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> await room.delete()
         """
-        await self._call("DELETE")
+        await self._connection.call(operations.delete_room(self.name))
 
     async def join(self) -> Place:
         """Take a place at the end of the queue.
@@ -101,11 +87,11 @@ class Room(BaseObject):
             >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = await room.join()
             >>> place.standing
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
-        request = Request("POST", path_of("rooms", self.name, "join"), key=new_key())
-        response = await self.client.call(request)
-        return Place(self, response.body["token"], value_of(response, PlaceStatus))
+        joined = await self._connection.send(operations.join_room(self.name))
+        standing = msgspec.convert(joined, PlaceView, from_attributes=True)
+        return Place(self._connection, self.name, joined.token, standing)
 
     def place(self, token: str) -> Place:
         """Return the place that belongs to a pass.
@@ -116,9 +102,9 @@ class Room(BaseObject):
             >>> place = await room.join()
             >>> cookie = place.token
             >>> await room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
-        return Place(self, token, None)
+        return Place(self._connection, self.name, token, None)
 
 
 class Place:
@@ -133,15 +119,16 @@ class Place:
         >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
         >>> place = await room.join()
         >>> place.standing
-        PlaceStatus(position=1, ...)
+        PlaceView(position=1, ...)
     """
 
-    def __init__(self, room: Room, token: str, standing: PlaceStatus | None):
-        self.room = room
+    def __init__(self, connection: Connection, room: str, token: str, standing: PlaceView | None):
+        self._connection = connection
+        self._room = room
         self.token = token
         self.standing = standing
 
-    async def status(self) -> PlaceStatus:
+    async def status(self) -> PlaceView:
         """Read the status.
 
         Raises:
@@ -153,14 +140,13 @@ class Place:
             >>> place = await room.join()
             >>> cookie = place.token
             >>> await room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
-        path = path_of("rooms", self.room.name, "status")
-        response = await self.room.client.call(Request("GET", path, bearer=self.token))
-        self.standing = value_of(response, PlaceStatus)
+        request = msgspec.structs.replace(operations.get_place(self._room), bearer=self.token)
+        self.standing = await self._connection.send(request)
         return self.standing
 
-    async def until_active(self, *, wait: Length | None = None) -> PlaceStatus:
+    async def until_active(self, *, wait: Length | None = None) -> PlaceView:
         """Wait until the place is active.
 
         Raises:
@@ -172,9 +158,9 @@ class Place:
             >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = await room.join()
             >>> await place.until_active(wait="10m")
-            PlaceStatus(position=1, status='active', ahead=0, eta_ms=0)
+            PlaceView(position=1, status='active', ahead=0, eta_ms=0)
         """
-        clock = self.room.client.clock
+        clock = self._connection.clock
         until_ms = None if wait is None else clock() + ms_of(wait, "wait")
         while (place := await self.status()).status == "waiting":
             pause_ms = min(max(place.eta_ms, PAUSE_MS_MIN), PAUSE_MS_MAX)
@@ -182,12 +168,12 @@ class Place:
                 left_ms = until_ms - clock()
                 if left_ms <= 0:
                     raise NotYourTurn(
-                        f'{place.ahead} ahead in room "{self.room.name}"',
-                        reason={"name": self.room.name, **msgspec.structs.asdict(place)},
+                        f'{place.ahead} ahead in room "{self._room}"',
+                        reason={"name": self._room, **msgspec.structs.asdict(place)},
                     )
                 pause_ms = min(pause_ms, left_ms)
             await asyncio.sleep(pause_ms / 1_000)
         if place.status != "active":
-            detail = f'place {place.position} in room "{self.room.name}" has expired'
-            raise LockLost(detail, kind="place", name=self.room.name)
+            detail = f'place {place.position} in room "{self._room}" has expired'
+            raise LockLost(detail, kind="place", name=self._room)
         return place

@@ -11,23 +11,28 @@ fail for so long that the cluster may end the session soon, `token` raises `Lock
 
 from __future__ import annotations
 
-from typing import Any
+import asyncio
+import threading
+from typing import Any, Self
 
 from coterie.api.schema.durations import Length
 from coterie.client.barriers import Barrier
-from coterie.client.holdings import Candidacy, Claim, Lock, Locks, Offer, Units
-from coterie.client.leases.renewer import OnState
-from coterie.client.leases.session import BaseSession
+from coterie.client.leases.held import State
+from coterie.client.leases.renewer import CancelScope, OnState
+from coterie.client.leases.session import SessionLease
+from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import Payload
+from coterie.client.rpc.responses import Explained
+from coterie.client.semaphores import Units
+from coterie.client.tickets import Claim, Offer, issue
+from coterie.errors import LockLost
 
 
-class Session(BaseSession):
+class Session:
     """A session. Use it as a context manager, or call `open` and `close`.
 
     Inside `async with`, the task is cancelled if the session is lost, and `LockLost` is raised at the end.
-
-    Attributes:
-        ttl_ms: the cluster ends the session this long after its last renewal.
 
     Examples:
         >>> async with client.session(ttl="30s") as session:
@@ -35,7 +40,104 @@ class Session(BaseSession):
         held 30000
     """
 
-    ttl_ms: int
+    def __init__(self, lease: SessionLease):
+        self._lease = lease
+        self._scope: CancelScope | None = None
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        scope = CancelScope(self._lease.renewer)
+        try:
+            scope.enter()
+        except LockLost:
+            # The response took longer than the TTL.
+            await self.close()
+            raise
+        self._scope = scope
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        assert self._scope is not None
+        try:
+            self._scope.exit(error)
+        finally:
+            self._scope = None
+            await self.close()
+
+    async def open(self, *, owner: asyncio.Task[Any] | threading.Thread | None = None) -> Self:
+        """Open the session, and renew it until it is closed or its owner ends.
+
+        Args:
+            owner: the owner, unless the session was created with one; by default, the current task.
+
+        Raises:
+            CoterieError: the session could not be opened. If the error is indefinite, a session may
+                exist until the end of its TTL.
+
+        Examples:
+            >>> session = await client.session(ttl="30s").open()
+            >>> session.state
+            'held'
+        """
+        await self._lease.open(owner)
+        return self
+
+    async def close(self) -> None:
+        """Close the session. The cluster releases everything it holds immediately.
+
+        If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
+        from any task. Tasks that hold something or wait under this session are cancelled.
+        After a revocation, it first waits up to 3 s for them to stop; if they do not, the session ends
+        with its TTL.
+
+        Examples:
+            >>> await session.close()
+            >>> session.state
+            'free'
+        """
+        await self._lease.close()
+
+    @property
+    def id(self) -> str:
+        """The id of the session in the cluster."""
+        return self._lease.id
+
+    @property
+    def ttl_ms(self) -> int:
+        """The cluster ends the session this long after its last renewal."""
+        return self._lease.ttl_ms
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the session.
+
+        Raises:
+            LockLost: the session is lost.
+        """
+        self._lease.renewer.demand()
+        return self._lease.token
+
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        return self._lease.state
+
+    @property
+    def left_ms(self) -> int:
+        """Time until the session is lost without a renewal."""
+        return self._lease.left_ms
+
+    def demand(self) -> None:
+        """Return if the session is not lost.
+
+        Raises:
+            LockLost: the session is lost, with everything it held.
+
+        Examples:
+            >>> for row in range(1000):
+            ...     session.demand()  # sends no request
+        """
+        self._lease.renewer.demand()
 
     def lock(
         self,
@@ -63,7 +165,7 @@ class Session(BaseSession):
             held
         """
         return Lock(
-            self,
+            self._lease,
             name,
             wait=wait,
             is_shared=shared,
@@ -94,7 +196,7 @@ class Session(BaseSession):
             ...     sorted(locks.tokens)
             ['account/1', 'account/2', 'rates']
         """
-        return Locks(self, names, shared, wait=wait, priority=priority, on_state=on_state)
+        return Locks(self._lease, names, shared, wait=wait, priority=priority, on_state=on_state)
 
     def semaphore(
         self,
@@ -124,7 +226,9 @@ class Session(BaseSession):
             ...     gpus.units
             2
         """
-        return Units(self, name, units, wait=wait, priority=priority, note=note, on_state=on_state)
+        return Units(
+            self._lease, name, units, wait=wait, priority=priority, note=note, on_state=on_state
+        )
 
     def barrier(
         self, name: str, size: int, *, wait: Length = "1h", on_state: OnState | None = None
@@ -142,7 +246,7 @@ class Session(BaseSession):
             ...     print("all are here")
             all are here
         """
-        return Barrier(self, name, size, wait=wait, on_state=on_state)
+        return Barrier(self._lease, name, size, wait=wait, on_state=on_state)
 
     def claim(
         self,
@@ -166,7 +270,7 @@ class Session(BaseSession):
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return Claim(self, resource, ticket, wait=wait, on_state=on_state)
+        return Claim(self._lease, resource, ticket, wait=wait, on_state=on_state)
 
     async def issue(
         self,
@@ -185,9 +289,7 @@ class Session(BaseSession):
             >>> offer.state
             'held'
         """
-        offer = Offer(self, resource, ticket, data, on_state=on_state)
-        await offer._issue()
-        return offer
+        return await issue(self._lease, resource, ticket, data, on_state)
 
     def candidate(self, group: str, *, wait: Length = "1h") -> Candidacy:
         """Return a candidate for the leadership of a group; `async with` waits until it is elected.
@@ -197,14 +299,16 @@ class Session(BaseSession):
             ...     print("leading", leadership.group)
             leading scheduler
         """
-        return Candidacy(self, group, wait=wait)
+        return Candidacy(self._lease, group, wait=wait)
 
-    async def explain(self, want: str | None = None) -> dict[str, Any]:
+    async def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.
 
         Examples:
             >>> async with client.session(name="importer") as other, other.lock("orders"):
             ...     await session.explain("/locks/orders")
-            {...'position': 1, ...'holders': [{'session': ...}], ...}
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
         """
-        return await self.client.explain(self.id, want)
+        return await self._lease.connection.send(
+            operations.explain_wait(session=self.id, want=want)
+        )

@@ -21,8 +21,9 @@ from pathlib import Path
 
 import coterie
 from coterie.client.aio import Client
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import Policy
 from coterie.config.settings import FRONTS
 from coterie.config.values import Address
 from coterie.errors import CoterieError
@@ -223,7 +224,7 @@ class LocalCluster:
             await asyncio.wait(set(self._watchers.values()))
         return left
 
-    async def state(self, name: str) -> ClusterState | None:
+    async def state(self, name: str) -> ClusterView | None:
         """Return a node's view of the cluster; None if it does not respond."""
         try:
             async with Client(
@@ -248,14 +249,14 @@ class LocalCluster:
             while True:
                 self._check_running(self._processes)
                 try:
-                    await client.call(Request("POST", "/v1/cluster/init", {}))
+                    await client.call(operations.init_cluster())
                 except CoterieError as error:
                     if error.code != "already_initialized":
                         await asyncio.sleep(POLL_EVERY_S)
                         continue
                 return
 
-    async def until_ready(self, *names: str, within_s: float) -> ClusterState:
+    async def until_ready(self, *names: str, within_s: float) -> ClusterView:
         """Wait until these nodes (by default, all running ones) are ready and agree on the leader.
 
         Raises:

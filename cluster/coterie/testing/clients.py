@@ -9,11 +9,12 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
 from coterie.client.aio import Client
-from coterie.client.rpc.connection import Closeable
+from coterie.client.leases.session import SessionLease
+from coterie.client.rpc.connection import Closeable, Connection
 from coterie.client.rpc.events import WatchItem
-from coterie.client.rpc.retry import Policy, Request, Response
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.retry import Policy
 from coterie.client.rpc.transport import Subscriber
-from coterie.client.session import Session
 from coterie.client.sync.client import SyncClient
 from coterie.errors import Timeout
 
@@ -38,7 +39,7 @@ class ClientLink:
         self._paused_at_ms: int | None = None
         self._in_progress: dict[asyncio.Task[Any], asyncio.AbstractEventLoop] = {}
         self._broken: set[asyncio.Task[Any]] = set()
-        self._sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+        self._sessions: weakref.WeakSet[SessionLease] = weakref.WeakSet()
         self._lock = threading.Lock()
         self.is_cut = False
 
@@ -63,12 +64,12 @@ class ClientLink:
 
     # The sessions of a client.
 
-    def add(self, session: Session) -> None:
+    def add(self, session: SessionLease) -> None:
         """Register a session, with a weak reference."""
         with self._lock:
             self._sessions.add(session)
 
-    def sessions(self) -> list[Session]:
+    def sessions(self) -> list[SessionLease]:
         """Return the open sessions."""
         with self._lock:
             known = list(self._sessions)
@@ -121,29 +122,29 @@ class ClientLink:
         return Timeout(f"{self._url}: no response; the test has cut the connection of this client")
 
 
-class VirtualClient(Client):
-    """A `Client` with the simulated time of a test. Created by `VirtualCluster.client`."""
+class _VirtualConnection(Connection):
+    """A connection that a test can cut."""
 
     def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
         super().__init__(
             url, policy=ONCE if policy is None else policy, timeout_ms=timeout_ms, clock=link.clock
         )
-        self.link = link
+        self._link = link
 
-    def _close_at_end(self, session: Closeable) -> None:
+    def close_at_end(self, session: Closeable) -> None:
         """Close this session when the client is closed."""
-        super()._close_at_end(session)
-        assert isinstance(session, Session)
-        self.link.add(session)
+        super().close_at_end(session)
+        assert isinstance(session, SessionLease)
+        self._link.add(session)
 
-    def _subscribe(self, id: str, session: Subscriber) -> None:
+    def subscribe(self, id: str, session: Subscriber) -> None:
         """Ignore pushes: the test decides when a client notices a change."""
 
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> Response:
         """Send a request."""
-        return await self.link.through(super().call(request, timeout_ms=timeout_ms, policy=policy))
+        return await self._link.through(super().call(request, timeout_ms=timeout_ms, policy=policy))
 
     async def watch(
         self,
@@ -156,10 +157,18 @@ class VirtualClient(Client):
         watching = super().watch(*paths, session=session, after=after, silent_ms=silent_ms)
         try:
             async for item in watching:
-                await self.link.healed()
+                await self._link.healed()
                 yield item
         finally:
             await watching.aclose()
+
+
+class VirtualClient(Client):
+    """A `Client` with the simulated time of a test. Created by `VirtualCluster.client`."""
+
+    def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
+        self._use(_VirtualConnection(link, url, policy=policy, timeout_ms=timeout_ms))
+        self.link = link
 
 
 class VirtualSyncClient(SyncClient):

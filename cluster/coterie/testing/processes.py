@@ -27,8 +27,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.aio import Client
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import Policy, Request, path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import Policy
 from coterie.client.sync.client import SyncClient
 from coterie.client.sync.portal import Closing, Portal
 from coterie.config.values import Address
@@ -206,8 +207,8 @@ class ProcessCluster(Closing):
         digest = hashlib.sha256(secret.encode()).hexdigest()
         token = {"digest": digest, "principal": name, "roles": [name]}
         with SyncClient(self.urls, token=self._local.root_token) as root:
-            root.call(Request("PUT", path_of("roles", name), body={"rights": rights}))
-            root.call(Request("PUT", path_of("tokens", name), body=token))
+            root.call(operations.set_role(name, rights=rights))
+            root.call(operations.set_token(name, **token))
         return f"ct_{name}_{secret}"
 
     # State.
@@ -217,7 +218,7 @@ class ProcessCluster(Closing):
         """Nodes whose processes run, including paused ones."""
         return self._local.running
 
-    def state(self, node: str) -> ClusterState | None:
+    def state(self, node: str) -> ClusterView | None:
         """Return the state of the cluster reported by a node; None if it does not respond.
 
         Examples:
@@ -404,7 +405,7 @@ class ProcessCluster(Closing):
         return name
 
     async def _agreed_leader(self, within_ms: int) -> str:
-        found: list[ClusterState | None] = []
+        found: list[ClusterView | None] = []
         try:
             async with asyncio.timeout(within_ms / 1_000):
                 while True:

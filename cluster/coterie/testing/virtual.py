@@ -32,8 +32,8 @@ from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import KeepAlive, SessionRenewed
 from coterie.client.leases.lease import Renewal
 from coterie.client.leases.renewer import LeaseRenewer, renewers_of
+from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.retry import Policy
-from coterie.client.session import Session
 from coterie.client.sync.portal import Closing, Portal
 from coterie.gateway.server import NATIVE_ROUTES, Gateway, GatewaySettings
 from coterie.testing.clients import ClientLink, VirtualClient, VirtualSyncClient
@@ -515,14 +515,14 @@ class VirtualCluster(Closing):
 
     def _check_grants(self) -> None:
         """Request the state of grants that others can revoke, as a client does with each renewal."""
-        by_loop: dict[asyncio.AbstractEventLoop, list[Session]] = {}
+        by_loop: dict[asyncio.AbstractEventLoop, list[SessionLease]] = {}
         for link in self._all_links():
             for session in () if link.is_paused or link.is_cut else link.sessions():
-                by_loop.setdefault(session._renewer.loop, []).append(session)
+                by_loop.setdefault(session.renewer.loop, []).append(session)
         for loop, sessions in by_loop.items():
             if loop is _running_loop():
                 for session in sessions:
-                    session._in_background(loop.create_task(session._compare(CHECK_MS)))
+                    session.compare_soon(CHECK_MS)
             elif loop.is_running():
                 checking = _check_all(sessions)
                 asyncio.run_coroutine_threadsafe(checking, loop).result(BLOCKED_S_MAX)
@@ -616,9 +616,9 @@ class VirtualCluster(Closing):
         return [client.link]
 
 
-async def _check_all(sessions: Iterable[Session]) -> None:
+async def _check_all(sessions: Iterable[SessionLease]) -> None:
     for session in sessions:
-        await session._compare(CHECK_MS)
+        await session.compare(CHECK_MS)
 
 
 def _renewal(renewer: LeaseRenewer) -> Command | None:

@@ -10,8 +10,7 @@ import socket
 from celery.beat import Scheduler
 from celery.utils.log import get_logger
 
-from coterie import CoterieError, SyncClient
-from coterie.client.refusals import LockHeld
+from coterie import CoterieError, LockHeld, SyncClient
 
 GROUP = "celery beat"
 TTL = os.environ.get("BEAT_TTL", "10s")

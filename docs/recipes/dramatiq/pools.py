@@ -5,8 +5,7 @@ from contextlib import contextmanager
 
 import dramatiq
 
-from coterie import SyncClient
-from coterie.client.refusals import SemaphoreFull
+from coterie import SemaphoreFull, SyncClient
 
 # One client for all threads of the process.
 client = SyncClient(os.environ["COTERIE_ENDPOINTS"])

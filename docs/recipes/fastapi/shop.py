@@ -14,10 +14,7 @@ from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import HTMLResponse, JSONResponse
 
 import store
-from coterie import Client, CoterieError
-from coterie.client.holdings import Lock
-from coterie.client.jobs import Job
-from coterie.client.refusals import BadRequest, DuplicateKey, LockHeld, PassInvalid
+from coterie import BadRequest, Client, CoterieError, DuplicateKey, Job, Lock, LockHeld, PassInvalid
 
 SALE = "shop sale"
 MAILS = "shop mails"

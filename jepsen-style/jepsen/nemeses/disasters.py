@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from coterie.client.aio import Client
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc.requests import Request, path_of
 from coterie.errors import Refused
 from jepsen.nemeses.base import Fault, Make, Scene, Touched
 from jepsen.nemeses.mistakes import init_in_vain

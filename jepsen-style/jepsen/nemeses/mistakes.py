@@ -16,7 +16,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from coterie.client.aio import Client
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError
 from coterie.node.recovery import SavedFolder
 from jepsen.nemeses.base import Fault, Make, Scene, Touched, meanwhile

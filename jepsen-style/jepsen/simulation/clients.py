@@ -13,12 +13,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from coterie.api.schema.base import Command, Outcome, SessionExpired, SessionNotFound
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened
+
+# Planted bugs replace functions of these modules.
+from coterie.client.leases import keepalives
+from coterie.client.leases import session as sdk_session
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.responses import OpenedSession
+from coterie.client.leases.session import OpenedSession
 from coterie.errors import CoterieError, Refused
 from coterie.node.pending import RequestAnswered, RequestFailed
 from jepsen.simulation.network import MS, SECOND
-from jepsen.simulation.sdk import SdkClient, Until, driven
+from jepsen.simulation.sdk import SdkConnection, Until, driven
 from jepsen.simulation.world import READ, Call, Host, World
 
 if TYPE_CHECKING:
@@ -135,7 +139,7 @@ class Client:
         self.home = self.rng.choice(world.names)
         self.is_stopped = False
         self._keys = 0
-        self.sdk = SdkClient(world, world.lots(f"sdk {number}"), self.lane, self._key)
+        self.sdk = SdkConnection(world, world.lots(f"sdk {number}"), self.lane, self._key)
         Task(world, self._live(), self.lane)
 
     def stop(self) -> None:
@@ -209,7 +213,7 @@ class Client:
             the `Session`; None if it could not be opened.
         """
         try:
-            opened = yield from driven(self.sdk.open_session(ttl_ms=ttl_ms, name=self.name))
+            opened = yield from driven(sdk_session.open_session(self.sdk, ttl_ms, self.name))
         except CoterieError:
             return None
         session = Session(self, opened)
@@ -274,11 +278,11 @@ class Session:
             within_ms = client.rng.choice((max(300, lease.interval_ms), 3_000))
             try:
                 if client.rng.random() < 0.7:
-                    renewing = client.sdk.keepalive(self.id, timeout_ms=within_ms)
+                    renewing = keepalives.renew_session(client.sdk, self.id, within_ms)
                     renewed = yield from driven(renewing)
                 else:
                     sessions = [self.id, "0-none"]
-                    several = client.sdk._send_keepalives(sessions, within_ms, client.sdk._policy)
+                    several = keepalives.renew_sessions(client.sdk, sessions, within_ms)
                     renewed = (yield from driven(several))[self.id]
                     if isinstance(renewed, Refused):
                         raise renewed

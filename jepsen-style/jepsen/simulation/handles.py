@@ -20,11 +20,13 @@ from structlog.processors import format_exc_info
 from structlog.testing import capture_logs
 
 from coterie.client.aio import Client
-from coterie.client.holdings import CLAIMED, Candidacy
 from coterie.client.jobs import Job
 from coterie.client.leases.held import Held
-from coterie.client.rpc.retry import Policy, Request, new_key, path_of
+from coterie.client.locks import Candidacy
+from coterie.client.rpc.requests import Request, new_key, path_of
+from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
+from coterie.client.tickets import CLAIMED
 from coterie.errors import CoterieError
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.processes import LANE, ClientProcess, Servers, deterministic
@@ -125,7 +127,7 @@ class Program:
 
         async def run() -> None:
             async with self.client, asyncio.TaskGroup() as group:
-                self.client._transport()._uses_channels = self.rng.random() < 0.7
+                self.client._connection._transport()._uses_channels = self.rng.random() < 0.7
                 for activity in activities:
                     group.create_task(repeat(activity))
 
@@ -147,7 +149,7 @@ class Program:
 
     async def work(self, handle: Held, things: dict[str, int], units: int = LIMIT) -> None:
         """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
-        session = getattr(handle, "session", None)
+        session = getattr(handle, "_session", None) or getattr(handle, "session", None)
         uses = [
             Use(self, handle, thing, token, session and session.id, units)
             for thing, token in things.items()

@@ -18,7 +18,7 @@ from unittest.mock import patch
 from coterie.api.schema.base import Command
 from coterie.client.leases.held import Held
 from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.leases.session import BaseSession
+from coterie.client.leases.session import SessionLease
 from coterie.errors import ShuttingDown
 from coterie.machine.kernel.entry import RequestId
 from coterie.net import websocket
@@ -58,7 +58,7 @@ def deterministic(world: World) -> Iterator[None]:
             "aiohttp.connector.monotonic": lambda: world.now_us / SECOND,
         }.items():
             stack.enter_context(patch(target, value))
-        for kind in (_Future, _Task, BaseSession, Held, LeaseRenewer):
+        for kind in (_Future, _Task, SessionLease, Held, LeaseRenewer):
             stack.enter_context(patch.object(kind, "__hash__", numbered))
         yield
 

@@ -9,24 +9,23 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Coroutine, Generator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import unquote
 
 import msgspec
 
 from coterie.api.schema.base import Command
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, OpenSession
-from coterie.client import aio
 from coterie.client.rpc import retry
 from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.retry import Policy
 from coterie.gateway.replies import from_outcome
 from coterie.gateway.replies.base import Problem, encode, from_error
 from coterie.node.pending import RequestAnswered, RequestFailed
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.world import Call, World
-
-if TYPE_CHECKING:
-    from coterie.client.rpc.retry import Policy, Request
 
 T = TypeVar("T")
 
@@ -56,8 +55,8 @@ def driven(coroutine: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
         value = yield effect
 
 
-class SdkClient(aio.Client):
-    """A client that sends its requests to simulated nodes.
+class SdkConnection(Connection):
+    """A connection that sends its requests to simulated nodes.
 
     Args:
         new_key: returns a random Idempotency-Key, which depends only on the seed.
@@ -78,19 +77,19 @@ class SdkClient(aio.Client):
 
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> retry.Response:
+    ) -> Response:
         """Send a request like the production client."""
         if request.key is not None:
             request = msgspec.structs.replace(request, key=self._new_key())
         policy = policy or self._policy
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms, self.rng)
-        deadline_ms = self._clock() + (timeout_ms or self._timeout_ms)
+        deadline_ms = self.clock() + (timeout_ms or self._timeout_ms)
         call = retry.Call(request, self._endpoints, policy, backoff, deadline_ms)
         command = _command_of(request, f"{self.rng.getrandbits(64):x}")
         end = await Until(lambda resume: _Calling(self, call, command, request.key, resume).start())
         if isinstance(end, retry.Failed):
             raise end.error
-        answer: retry.Response = end.answer
+        answer: Response = end.answer
         return answer
 
 
@@ -99,7 +98,7 @@ class _Calling:
 
     def __init__(
         self,
-        client: SdkClient,
+        client: SdkConnection,
         call: retry.Call,
         command: Command,
         key: str | None,

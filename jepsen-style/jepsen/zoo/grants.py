@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 from coterie.api.sessions import KeepAlive
-from coterie.client.holdings import HeldBySession
-from coterie.client.leases.session import BaseSession
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.session import SessionLease
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.tickets.store import TicketStore
 from coterie.machine.primitives.tickets.tickets import Tickets
@@ -61,7 +61,7 @@ def _released_before_the_work_stops() -> Iterator[None]:
 
 
 def _closed_before_the_work_stops() -> Off:
-    return edited(BaseSession, "_on_revoked", ("renewer.is_revoked = True", "pass"))
+    return edited(SessionLease, "_on_revoked", ("renewer.is_revoked = True", "pass"))
 
 
 PLANTS = (

@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from coterie.client.leases import keepalives, session
 from coterie.client.leases.lease import Lease
-from coterie.client.rpc.connection import BaseClient
 from coterie.client.rpc.retry import Call
 from coterie.node.node import Node
 from coterie.storage.journal import Journal
@@ -25,12 +25,12 @@ TRUSTED: Final = "a lease ends before its session"
 def _slip(
     name: str,
     what: str,
-    owner: type,
+    owner: Any,
     function: str,
     change: tuple[str, str],
     *laws: str,
 ) -> Plant:
-    layer = owner.__module__.split(".")[1]
+    layer = getattr(owner, "__module__", owner.__name__).split(".")[1]
 
     def plant() -> AbstractContextManager[Any]:
         return edited(owner, function, change)
@@ -94,7 +94,7 @@ PLANTS: Final = (
     _slip(
         "slip-last-sent",
         "a lease counts from the last attempt to open the session",
-        BaseClient,
+        session,
         "open_session",
         ("response.first_sent_ms", "response.last_sent_ms"),
         TRUSTED,
@@ -110,9 +110,9 @@ PLANTS: Final = (
     _slip(
         "slip-received",
         "a lease counts from the arrival of the response",
-        BaseClient,
-        "keepalive",
-        ("sent_ms=response.last_sent_ms", "sent_ms=self._clock()"),
+        keepalives,
+        "renew_session",
+        ("sent_ms=response.last_sent_ms", "sent_ms=connection.clock()"),
         TRUSTED,
     ),
     _slip(

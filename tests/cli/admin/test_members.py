@@ -9,7 +9,7 @@ from aiohttp import web
 
 from tests.cli.admin.test_status import node, view
 from tests.cli.running import finish
-from tests.client.small_server import SmallServer, problem
+from tests.client.proxied_node import ProxiedNode, problem
 
 
 def member(name: str, **more: Any) -> dict[str, Any]:
@@ -17,19 +17,19 @@ def member(name: str, **more: Any) -> dict[str, Any]:
     return node(name, **{"member": "voter", "address": f"{name}:7201", **more})
 
 
-async def run(server: SmallServer, *arguments: str) -> tuple[int, str, str]:
-    """Run `coterie members` with a small server."""
+async def run(server: ProxiedNode, *arguments: str) -> tuple[int, str, str]:
+    """Run `coterie members` at the server."""
     return await finish("members", *arguments, "--endpoints", server.endpoint)
 
 
-def paths(server: SmallServer) -> list[str]:
+def paths(server: ProxiedNode) -> list[str]:
     """Return the changes that the server has received."""
     return [f"{method} {path}" for method, path, _ in server.seen if method != "GET"]
 
 
 async def test_the_list_of_members() -> None:
     """With the address and role of each."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         server.cluster = view(nodes=[member("n1"), member("n2", member="lost")], cluster_id="ab")
         code, out, _ = await run(server)
         assert (code, out.splitlines()[1].split("\t")[:3]) == (0, ["n2", "lost", "n2:7201"])
@@ -45,7 +45,7 @@ async def test_a_node_is_added() -> None:
         member("n4", replaces="n2"),
         member("n4"),
     ]
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
 
         async def gate(path: str) -> web.Response | None:
             if path == "/v1/cluster/members":
@@ -65,7 +65,7 @@ async def test_a_node_is_added() -> None:
 
 async def test_the_command_does_not_wait_forever() -> None:
     """The change continues without it."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         server.cluster = view(nodes=[member("n1"), member("n4", member="joining")])
         code, _, err = await run(server, "replace", "n4", "--wait", "10ms")
         assert (code, "n4 is not a voter yet" in err, paths(server)) == (1, True, [])
@@ -73,8 +73,8 @@ async def test_the_command_does_not_wait_forever() -> None:
 
 async def test_other_changes() -> None:
     """A refusal explains what to do."""
-    answers = [web.Response(status=204), web.Response(status=204), problem(409, "last_voter")]
-    async with SmallServer() as server:
+    answers = [web.Response(status=204), web.Response(status=204), problem("last_voter")]
+    async with ProxiedNode() as server:
         server.cluster = view(nodes=[member("n1"), member("n2")])
 
         async def gate(path: str) -> web.Response | None:

@@ -12,16 +12,18 @@ import pytest
 from aiohttp import web
 
 from coterie.cli.admin import status
-from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, Diagnosis, best_of
+from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of
+from coterie.client.rpc.responses import ClusterView
 from coterie.machine.machine import Machine
 from jepsen.simulation.operators import backup_of
 from tests.cli.running import clean_environ, finish
-from tests.client.small_server import SmallServer, problem
+from tests.client.proxied_node import ProxiedNode, problem
 
 
 def node(name: str, **more: Any) -> dict[str, Any]:
     """Return a node as in `/v1/cluster`."""
     told = {"id": name, "http": f"http://{name}", "state": "follower", "applied": 5, "lag": 0}
+    told |= {"fronts": {}, "diverged": False, "member": "voter", "address": f"{name}:7201"}
     return told | {"connected": True, "digest": "aa", "last_heard_ms": 3, "version": "1"} | more
 
 
@@ -29,15 +31,17 @@ def view(asked: str = "n1", **more: Any) -> dict[str, Any]:
     """Return a response of `/v1/cluster`."""
     told = {"cluster": "c", "node": asked, "leader": "n1", "term": 3, "commit": 5, "applied": 5}
     nodes = [node("n1", state="leader"), node("n2"), node("n3")]
-    return told | {"digest": "aa", "ready": True, "nodes": nodes} | more
+    return (
+        told | {"digest": "aa", "ready": True, "role": "leader", "level": 2, "nodes": nodes} | more
+    )
 
 
-def state(**more: Any) -> Diagnosis:
+def state(**more: Any) -> ClusterView:
     """Return the same response as an object."""
-    return msgspec.convert(view(**more), Diagnosis)
+    return msgspec.convert(view(**more), ClusterView)
 
 
-def judge(best: Diagnosis | None, failures: dict[str, str]) -> tuple[int, list[str]]:
+def judge(best: ClusterView | None, failures: dict[str, str]) -> tuple[int, list[str]]:
     """Return the verdict, and its reasons without their advice."""
     verdict, problems = status.judge(best, failures)
     return verdict, [problem.reason for problem in problems]
@@ -134,7 +138,7 @@ class TestVerdicts:
 
     def test_missing_values_are_not_a_problem(self) -> None:
         """Older nodes do not send all fields."""
-        assert judge(state(nodes=[{"id": "n2"}]), {})[0] == HEALTHY
+        assert judge(state(nodes=[node("n2")]), {})[0] == HEALTHY
 
 
 class TestCommand:
@@ -142,7 +146,7 @@ class TestCommand:
 
     async def test_a_healthy_cluster_ends_with_0(self) -> None:
         """With a table of the nodes."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view()
             code, out, _ = await finish("status", "--endpoints", server.endpoint)
         lines = out.splitlines()
@@ -152,7 +156,7 @@ class TestCommand:
         assert lines[2].split() == ["n1", "leader", "http://n1", "5", "0", "3ms", "1"]
 
     async def test_one_node_is_healthy_and_tolerates_no_failure(self) -> None:
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             nodes = [node("n1", state="leader", member="voter")]
             server.cluster = view(nodes=nodes, cluster_id="c1", voters=["n1"], failures_tolerated=0)
             code, out, _ = await finish("status", "--endpoints", server.endpoint)
@@ -164,7 +168,7 @@ class TestCommand:
 
     async def test_two_clusters_are_an_error(self) -> None:
         """Also for the doctor. Each of them is healthy."""
-        async with SmallServer() as one, SmallServer() as two:
+        async with ProxiedNode() as one, ProxiedNode() as two:
             one.cluster, two.cluster = view(cluster_id="c1"), view("n2", cluster_id="c2")
             found = f"c1 at n1 http://{one.endpoint}; c2 at n2 http://{two.endpoint}"
             for command, wanted in (("status", 4), ("doctor", 1)):
@@ -185,7 +189,7 @@ class TestCommand:
 
     async def test_an_old_copy_that_leads_alone_is_an_error(self) -> None:
         """It has the id of the cluster, which has replaced its node since."""
-        async with SmallServer() as one, SmallServer() as two:
+        async with ProxiedNode() as one, ProxiedNode() as two:
             one.cluster = view(cluster_id="c1", ready=True)
             alone = [node("n0", state="leader")]
             two.cluster = view("n0", cluster_id="c1", ready=True, leader="n0", nodes=alone)
@@ -197,7 +201,7 @@ class TestCommand:
 
     async def test_followers_without_a_connection_are_reported(self) -> None:
         """Both have moved without `members update`, and dial the leader."""
-        async with SmallServer() as leader:
+        async with ProxiedNode() as leader:
             leader.cluster = view(missing_connections=[["n2", "n3"]])
             for command in ("status", "doctor"):
                 code, out, _ = await finish(command, "--endpoints", leader.endpoint)
@@ -209,7 +213,7 @@ class TestCommand:
     ) -> None:
         """Exit code 4 would mean that nothing has happened."""
         (backup := tmp_path / "backup").write_bytes(backup_of(Machine()))
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view(nodes=[node("n1")], cluster_id=None)
             founded = False
 
@@ -229,7 +233,7 @@ class TestCommand:
         assert "fencing tokens continue above 700" in out
 
     async def test_init_without_a_response_may_have_founded_the_cluster(self) -> None:
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view(nodes=[node("n1")], cluster_id=None)
 
             async def gate(path: str) -> web.Response | None:
@@ -242,7 +246,7 @@ class TestCommand:
         assert (code, "may have been founded" in err, "https" in err) == (5, True, False), err
 
     async def test_a_backup_of_empty_nodes_fails_with_their_advice(self, tmp_path: Path) -> None:
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view(leader=None, why_not_ready="run coterie init")
             code, _, err = await finish(
                 "backup", str(tmp_path), "--timeout", "1s", "--endpoints", server.endpoint
@@ -251,7 +255,7 @@ class TestCommand:
 
     async def test_global_options_before_the_command(self) -> None:
         """They override the environment; options after the command override them."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view()
             right, wrong = server.endpoint, "127.0.0.1:1"
             before = ("--endpoints", right, "status", "-o", "name")
@@ -265,7 +269,7 @@ class TestCommand:
 
     async def test_an_unreachable_endpoint_ends_with_1(self) -> None:
         """The state of the cluster is shown, here as JSON."""
-        async with SmallServer() as server, SmallServer() as down:
+        async with ProxiedNode() as server, ProxiedNode() as down:
             server.cluster = view()
             await down.stop()
             endpoints = f"{down.endpoint},{server.endpoint}"
@@ -277,7 +281,7 @@ class TestCommand:
 
     async def test_an_unreachable_cluster_ends_with_4(self) -> None:
         """With the error of each endpoint."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             endpoint = server.endpoint
         code, out, _ = await finish("status", "--endpoints", endpoint)
         assert code == 4
@@ -285,7 +289,7 @@ class TestCommand:
 
     async def test_wait_for_a_node_that_is_not_ready(self) -> None:
         """It responds, but has not caught up with the leader."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.cluster = view(cluster_id="c1", ready=False, why_not_ready="behind")
             arguments = ("status", "--endpoints", server.endpoint)
             code, out, _ = await finish(*arguments)
@@ -300,12 +304,12 @@ class TestCommand:
 
     async def test_leadership_is_transferred(self) -> None:
         """Errors have their own exit codes."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             given = ("transfer", "--to", "n3", "--endpoints", server.endpoint)
             assert await finish(*given) == (0, "new leader: n3\n", "")
 
             async def gate(path: str) -> Any:
-                return problem(404, "node_not_found")
+                return problem("node_not_found")
 
             server.gate = gate
             code, _, err = await finish(*given)

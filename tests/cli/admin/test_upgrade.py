@@ -8,13 +8,13 @@ from aiohttp import web
 
 from tests.cli.admin.test_status import node, view
 from tests.cli.running import finish
-from tests.client.small_server import SmallServer, problem
+from tests.client.proxied_node import ProxiedNode, problem
 
 
 async def test_the_state_of_an_upgrade() -> None:
     """With the version of each node, and the next step."""
     nodes = [node("n1", version="0.3.0", newest_level=2), node("n2", newest_level=None)]
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         server.cluster = view(level=1, nodes=nodes)
         given = ("upgrade", "status", "--endpoints", server.endpoint)
         code, out, _ = await finish(*given)
@@ -27,13 +27,13 @@ async def test_the_state_of_an_upgrade() -> None:
 
 async def test_an_upgrade_is_finished() -> None:
     """Or refused, with the node that prevents it."""
-    replies = [web.json_response({"level": 2}), problem(409, "nodes_not_upgraded")]
+    replies = [web.json_response({"level": 2}), problem("nodes_not_upgraded")]
 
     async def gate(path: str) -> Any:
         assert path == "/v1/cluster/upgrade/finish"
         return replies.pop(0)
 
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         server.gate = gate
         given = ("upgrade", "finish", "--endpoints", server.endpoint, "--timeout", "1s")
         assert await finish(*given) == (0, "the cluster has level 2\n", "")

@@ -209,7 +209,7 @@ async def test_fifos_of_sync(place: Place, tmp_path: Path) -> None:
         assert row in out
         assert "ticket  0         0         1" in out
     found = await asyncio.to_thread(fifo_sync.read, tmp_path / "state")
-    assert [item.body for item in found.items] == [
+    assert [item.request.body for item in found.items] == [
         {
             "name": "8f14e45f-ceea-467f-a0e6-1d0f6b1a2c3d",
             "wait_timeout": "21600000ms",
@@ -425,7 +425,7 @@ def _until_error(data: bytes) -> list[bytes]:
 def test_jobs_keep_their_time() -> None:
     """Rounded up, and in the order in which they were due."""
     found = goyaad.read(SNAPSHOT.read_bytes())
-    dates = {wish.name: wish.body["at"] for wish in found.items}
+    dates = {item.name: item.request.body["at"] for item in found.items}
     assert dates["job 19"] == SNAPSHOT_MS / 1_000 + 19.001
     assert [wish.name for wish in found.items][:4] == [
         "job 0",

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from coterie.client.rpc.blocking import BlockingClient
-from coterie.client.rpc.retry import Request, Response
+from coterie.client.rpc.requests import Request, Response
 from coterie.errors import NoLeader
 from tests.cli.machine import Shell, serving
 from tests.cli.running import clean_environ, coterie, line_of, rest_of

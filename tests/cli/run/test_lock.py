@@ -29,7 +29,7 @@ from tests.cli.running import (
     rest_of,
     seen_at,
 )
-from tests.client.small_server import SmallServer, problem
+from tests.client.proxied_node import ProxiedNode, problem
 
 READY = "echo ready; "
 # Runs until its standard input is closed.
@@ -42,23 +42,23 @@ class TestCommand:
     async def test_the_command_gets_the_lock_and_its_token(self) -> None:
         """The lock is released afterwards."""
         script = 'echo "$COTERIE_LOCK $COTERIE_SESSION $COTERIE_TOKEN $COTERIE_ENDPOINTS"; exit 7'
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            assert out == f"a/b 1-s 2 http://{server.endpoint}\n"
+            assert re.fullmatch(rf"a/b 1-\w+ 2 http://{server.endpoint}\n", out)
             assert (code, err) == (7, "")
-            assert server.locks["a/b"].holder is None
+            assert server.holder("a/b") is None
             assert not server.sessions
             assert server.count("POST", "/release") == 1
 
     async def test_a_command_killed_by_a_signal_has_a_shell_exit_code(self) -> None:
         """128 and the number of the signal."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             code, _, _ = await finish(*locked(server, "kill -KILL $$"))
         assert code == 128 + signal.SIGKILL
 
     async def test_the_session_is_renewed_while_the_command_runs(self) -> None:
         """The command can read its standard input."""
-        async with SmallServer() as server, coterie(*locked(server, *UNTIL_EOF)) as process:
+        async with ProxiedNode() as server, coterie(*locked(server, *UNTIL_EOF)) as process:
             await server.until_seen("POST", "/keepalive", times=3)
             assert process.stdin is not None
             process.stdin.write(b"word\n")
@@ -74,11 +74,11 @@ class TestCommand:
         self, command: str, code: int, said: str
     ) -> None:
         """With the same exit codes as in a shell."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             given = ("lock", "a", "--endpoints", server.endpoint, "--", command)
             found, _, err = await finish(*given)
             assert (found, said in err) == (code, True)
-            assert server.locks["a"].holder is None
+            assert server.holder("a") is None
             assert not server.sessions
 
 
@@ -118,8 +118,8 @@ class TestWaiting:
 
     async def test_quiet_prints_nothing_if_the_lock_is_held(self) -> None:
         """But it prints other errors; cron sends a mail for each line."""
-        async with SmallServer() as server:
-            server.hold("a/b", "somebody")
+        async with ProxiedNode() as server:
+            server.hold("a/b")
             given = locked(server, "echo ran", wait="0")
             assert await finish(given[0], "--quiet", *given[1:]) == (75, "", "")
         code, _, err = await finish(given[0], "-q", "--reach", "100ms", *given[1:])
@@ -128,17 +128,17 @@ class TestWaiting:
 
     async def test_the_command_runs_after_waiting(self) -> None:
         """The session is renewed in the meantime."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.hold("a/b")
             async with coterie(*locked(server, "echo ran")) as process:
                 await server.until_seen("POST", "/keepalive", times=2)
-                assert server.locks["a/b"].waiters
-                server.pass_on(server.locks["a/b"])
+                assert server.waiters
+                server.release("a/b")
                 assert await rest_of(process) == (0, "ran\n", "")
 
     async def test_a_signal_while_waiting_leaves_the_queue(self) -> None:
         """The session is closed, and the exit code is that of the signal."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.hold("a/b")
             async with coterie(*locked(server, "echo ran")) as process:
                 await server.until_seen("POST", "/acquire")
@@ -149,18 +149,18 @@ class TestWaiting:
 
     async def test_a_session_lost_while_waiting_runs_nothing(self) -> None:
         """Another client may hold the lock."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.hold("a/b")
             async with coterie(*locked(server, "echo ran")) as process:
                 await server.until_seen("POST", "/acquire")
-                server.sessions.clear()
+                server.end(server.sessions[0])
                 code, out, err = await rest_of(process)
         assert (code, out) == (76, "")
-        assert "session_expired" in err
+        assert "has ended" in err
 
     async def test_an_unreachable_cluster_has_its_own_exit_code(self) -> None:
         """The message contains the endpoint."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             given = locked(server, "echo ran")
         code, out, err = await finish(*given[:2], "--reach", "100ms", *given[2:])
         assert (code, out) == (69, "")
@@ -176,20 +176,20 @@ class TestSignals:
         script = (
             f"trap 'echo caught; exit 9' {number.name[3:]}; {READY} while :; do sleep 0.02; done"
         )
-        async with SmallServer() as server, coterie(*locked(server, script)) as process:
+        async with ProxiedNode() as server, coterie(*locked(server, script)) as process:
             assert await line_of(process) == "ready"
             process.send_signal(number)
             assert (await rest_of(process))[:2] == (9, "caught\n")
 
     async def test_the_command_ends_with_coterie(self) -> None:
         """The kernel kills it; the lock is released by the TTL."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             async with coterie(*locked(server, READY + "exec sleep 600")) as process:
                 assert await line_of(process) == "ready"
                 process.kill()
                 # The pipe is closed when the last process has ended.
                 assert (await rest_of(process))[0] == -signal.SIGKILL
-            assert server.locks["a/b"].holder is not None
+            assert server.holder("a/b") is not None
 
     async def test_the_command_uses_the_terminal(self) -> None:
         """It can read, gets Ctrl-C, and Ctrl-Z does not stop it."""
@@ -204,7 +204,7 @@ class TestSignals:
 
         try:
             async with (
-                SmallServer() as server,
+                ProxiedNode() as server,
                 coterie(
                     *locked(server, script),
                     stdin=theirs,
@@ -231,14 +231,14 @@ class TestLoss:
     async def test_a_lost_session_kills_all_processes(self) -> None:
         """Immediately, because another client may already hold the lock."""
         script = "trap '' TERM; " + READY + "(trap '' TERM; while :; do sleep 0.02; done)"
-        async with SmallServer() as server, coterie(*locked(server, script)) as process:
+        async with ProxiedNode() as server, coterie(*locked(server, script)) as process:
             assert await line_of(process) == "ready"
-            server.expire(next(iter(server.sessions)))
+            server.end(server.sessions[0])
             code, _, err = await rest_of(process)
         assert code == 76
         assert "sent SIGKILL to sh" in err
         assert 'lock "a/b" (token 2) is lost: ' in err
-        assert "session_expired" in err
+        assert "has ended" in err
 
     async def test_releasing_the_lock_elsewhere_stops_the_command(self) -> None:
         """The next renewal shows that the session no longer holds it."""
@@ -255,7 +255,7 @@ class TestLoss:
 
     async def test_failed_renewals_are_retried(self) -> None:
         """The command is not affected."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             failures = iter(range(2))
 
             async def gate(path: str) -> web.Response | None:
@@ -281,7 +281,7 @@ class TestLoss:
         script = f"exec >{pipe}; trap 'echo told' TERM; {READY} while :; do sleep 0.02; done"
         loop = asyncio.get_running_loop()
         renewed_at = 0.0
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
 
             async def gate(path: str) -> web.Response | None:
                 nonlocal renewed_at
@@ -290,7 +290,7 @@ class TestLoss:
                 elif path.endswith("keepalive") and fault == "silent":
                     await asyncio.Event().wait()
                 elif path.endswith("keepalive"):
-                    return problem(503, "no_leader")
+                    return problem("no_leader")
                 return None
 
             server.gate = gate
@@ -391,12 +391,12 @@ class TestArguments:
 
     async def test_the_dashes_are_optional_without_options(self) -> None:
         """If all options are before the command."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             given = ("lock", "-q", "a", "--endpoints", server.endpoint, "echo", "ran")
             assert await finish(*given) == (0, "ran\n", "")
 
     async def test_endpoints_from_the_environment(self) -> None:
         """COTERIE_ENDPOINTS."""
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             environ = clean_environ(COTERIE_ENDPOINTS=server.endpoint)
             assert (await finish("lock", "a", "--", "true", environ=environ))[0] == 0

@@ -19,7 +19,7 @@ from coterie.cli.support.verbs import payload
 from coterie.errors import ConnectionLost, CoterieError, NoLeader, Overloaded, Refused, Timeout
 from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish, seen_at
-from tests.client.small_server import SmallServer
+from tests.client.proxied_node import ProxiedNode
 
 
 class Terminal:
@@ -63,14 +63,15 @@ async def test_a_slow_request_is_reported_in_a_terminal() -> None:
 
     ours, theirs = pty.openpty()
     try:
-        async with SmallServer() as server:
+        async with ProxiedNode() as server:
             server.gate = gate
             words = ("sessions", "open", "-o", "name", "--endpoints", server.endpoint)
             async with coterie(*words, stderr=theirs) as process:
                 await seen_at(ours, b"coterie sessions open: no response yet; trying for 10s")
                 told.set()
                 out, _ = await process.communicate()
-        assert (process.returncode, out) == (0, b"1-s\n")
+            [session] = server.sessions
+        assert (process.returncode, out) == (0, f"{session}\n".encode())
     finally:
         os.close(ours)
         os.close(theirs)

@@ -7,20 +7,22 @@ import contextlib
 from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie.api.sessions import KEEPALIVES_MAX
 from coterie.client.aio import Client
-from coterie.client.leases.keepalives import SESSIONS_MAX, renewed_in
+from coterie.client.leases.keepalives import SESSIONS_MAX, RenewedSession, renew_sessions
 from coterie.client.refusals import SessionExpired
-from coterie.client.responses import RenewedSession
-from coterie.client.rpc.retry import Request, Response
+from coterie.client.rpc.requests import Request, Response
 from coterie.errors import Indefinite, Timeout
 from coterie.testing.served_node import ServedNode
+from tests.client.network import InterceptedClient
+from tests.client.proxied_node import ProxiedNode
 
 pytestmark = pytest.mark.both_loops
 
 
-class Counting(Client):
+class Counting(InterceptedClient):
     """A client that counts the sessions of each renewal."""
 
     def __init__(self, endpoint: str) -> None:
@@ -28,14 +30,14 @@ class Counting(Client):
         self.sent: list[int] = []
         self.is_deaf = False
 
-    async def call(self, request: Request, **patience: Any) -> Response:
+    async def call(self, request: Request, **options: Any) -> Response:
         if not request.path.endswith("keepalive"):
-            return await super().call(request, **patience)
+            return await super().call(request, **options)
         named: Any = {} if request.body is None else request.body
         self.sent.append(len(named.get("sessions", "1")))
         if self.is_deaf:
             raise Timeout("no answer")
-        return await super().call(request, **patience)
+        return await super().call(request, **options)
 
 
 async def until_renewed(client: Counting, times: int) -> None:
@@ -71,7 +73,7 @@ async def test_only_the_expired_session_is_lost(
         await client.close_session(sessions[2].id)
         while sessions[2].state != "lost":
             await asyncio.sleep(0.01)
-        assert "has expired" in str(sessions[2]._renewer.loss())
+        assert "has expired" in str(sessions[2]._lease.renewer.loss())
         await until_renewed(client, sum(client.sent) + 10)
         assert [session.state for session in sessions] == ["held"] * 2 + ["lost"] + ["held"] * 2
 
@@ -99,19 +101,18 @@ async def test_closing_one_session_does_not_affect_the_others(served: ServedNode
         assert [session.state for session in sessions] == ["free"] + ["held"] * 3
 
 
-def test_a_response_must_contain_each_session() -> None:
+async def test_a_response_must_contain_each_session() -> None:
     """Otherwise it is invalid."""
-    body: dict[str, Any] = {"alive": {"a": 5}, "expired": ["b"]}
-    found = renewed_in(body, ["a", "b"], 7)
-    assert (found["a"], type(found["b"])) == (RenewedSession("a", 5, 7), SessionExpired)
-    shapes: list[dict[str, object]] = [
-        {},
-        {"alive": {"a": 5}, "expired": []},
-        {"alive": [], "expired": []},
-    ]
-    for nonsense in shapes:
-        with pytest.raises(Indefinite):
-            renewed_in(nonsense, ["a", "b"], 7)
+
+    async def gate(path: str) -> web.Response:
+        return web.json_response({"alive": {"a": 5}, "expired": ["b"], "holds_revisions": {}})
+
+    async with ProxiedNode() as server, Client(server.endpoint) as client:
+        server.gate = gate
+        found = await renew_sessions(client._connection, ["a", "b"], 10_000)
+        assert [type(found[name]) for name in "ab"] == [RenewedSession, SessionExpired]
+        with pytest.raises(Indefinite, match="each session"):
+            await renew_sessions(client._connection, ["a", "c"], 10_000)
 
 
 def test_a_node_accepts_the_largest_request() -> None:

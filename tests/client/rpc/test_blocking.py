@@ -16,12 +16,13 @@ from aiohttp import web
 from coterie.client.aio import Client
 from coterie.client.rpc import retry
 from coterie.client.rpc.blocking import BlockingClient
-from coterie.client.rpc.retry import Policy, Request, Response
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError
-from tests.client.small_server import SmallServer
+from tests.client.proxied_node import ProxiedNode
 
 ONCE = Policy(attempt_ms=2_000, connect_ms=500, attempts_max=1)
-WRITE = Request("POST", "/v1/sessions", {"ttl": "9s"}, key="a key")
+WRITE = Request("POST", "/v1/sessions", {"ttl": "9s"}, key="a-key")
 READ = Request("GET", "/v1/cluster")
 
 Ending = tuple[object, ...]
@@ -165,7 +166,7 @@ async def test_tls_certificates_are_verified(tmp_path: Path) -> None:
 
 async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
     """At the next node."""
-    async with SmallServer() as server:
+    async with ProxiedNode() as server:
         failures = iter(range(2))
 
         async def gate(path: str) -> web.Response | None:

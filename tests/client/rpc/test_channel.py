@@ -12,9 +12,9 @@ import pytest
 from coterie.api.channel import OPERATIONS_MAX
 from coterie.client.aio import Client
 from coterie.client.leases import lease
-from coterie.client.leases import session as base_session
 from coterie.client.rpc import channel, retry
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, LockLost, Refused
 from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.channel.connection import Channel
@@ -144,7 +144,7 @@ async def test_a_session_is_renewed_when_the_node_warns(node: LocalNode, client:
 async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
     node: LocalNode, proxy: Proxy, client: Client, other: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(base_session, "RESPONSE_LAG_S", 0)
+    monkeypatch.setattr("coterie.client.leases.session.RESPONSE_LAG_S", 0)
     monkeypatch.setattr(channel, "OPERATIONS_MAX", 1)
     monkeypatch.setattr(channel, "CONFIRMATION_S", -1)
     async with client.session(ttl="1h") as session, other.session(ttl="1h") as holder:
@@ -223,7 +223,7 @@ async def test_http_is_used_behind_a_proxy_without_websockets(
         putting = asyncio.create_task(client.tube("mail").put("x"))
         if refusal is None:
             await until(lambda: handshakes)
-            [[opening]] = client._transport()._channels.values()
+            [[opening]] = client._connection._transport()._channels.values()
             opening._time_out()
         await putting
         await client.cluster()

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.client.refusals import SessionExpired
+from coterie.client.rpc.requests import Request, Response, path_of
 from coterie.client.rpc.retry import (
     OVERDUE_MS_LEAST,
     Breakage,
@@ -18,13 +19,10 @@ from coterie.client.rpc.retry import (
     Failed,
     Pause,
     Policy,
-    Request,
-    Response,
     Send,
     Step,
     error_of,
     parse_endpoints,
-    path_of,
     problem_in,
 )
 from coterie.errors import (

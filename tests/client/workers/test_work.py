@@ -14,16 +14,17 @@ import pytest
 
 from coterie.api.tasks import ReleaseTasks
 from coterie.client.aio import Client
-from coterie.client.holdings import Candidacy
 from coterie.client.jobs import Job
+from coterie.client.locks import Candidacy
 from coterie.client.refusals import BadRequest
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.retry import Request, Response
-from coterie.client.tasks import Task
+from coterie.client.rpc.requests import Request, Response
 from coterie.client.workers import service
+from coterie.client.workers.runner import Task
 from coterie.errors import LockLost, Timeout
 from coterie.testing.served_node import ServedNode
+from tests.client.network import InterceptedClient
 from tests.polling import until
 
 
@@ -178,7 +179,7 @@ class TestWorker:
 
         async def handle(job: Job) -> None:
             async with client.session() as session, session.lock("orders") as lock:
-                session._renewer.lose("as the test says")
+                session._lease.renewer.lose("as the test says")
                 assert lock.token
 
         def on_error(job: Job, error: Exception) -> Literal["bury"]:
@@ -408,7 +409,7 @@ class TestRunner:
         done: list[str] = []
         may_end, has_ended = asyncio.Event(), asyncio.Event()
         answers = 0
-        call = client.call
+        call = client._connection.call
 
         async def late(request: Request, **limits: Any) -> Response:
             nonlocal answers
@@ -425,7 +426,7 @@ class TestRunner:
                     runner.stop()
             return reply
 
-        monkeypatch.setattr(client, "call", late)
+        monkeypatch.setattr(client._connection, "call", late)
 
         @runner.task
         async def do(task: Task) -> None:
@@ -779,7 +780,7 @@ class TestElection:
 
         async def lead(leadership: Candidacy) -> None:
             async with client.session() as session, session.lock("orders") as lock:
-                session._renewer.lose("as the test says")
+                session._lease.renewer.lose("as the test says")
                 assert lock.token
 
         with pytest.raises(LockLost, match="orders"):
@@ -819,7 +820,7 @@ class TestElection:
         assert await client.election("g").leader() is None
 
 
-class Delayed(Client):
+class Delayed(InterceptedClient):
     """A client that delays some requests or their responses."""
 
     def __init__(self, endpoint: str, ending: str, *, is_before: bool = False):
@@ -833,14 +834,14 @@ class Delayed(Client):
         """The clock of the client, `skipped_ms` ahead of the cluster."""
         return now_ms() + self.skipped_ms
 
-    async def call(self, request: Request, **patience: Any) -> Response:
+    async def call(self, request: Request, **options: Any) -> Response:
         if not request.path.endswith(self.ending):
-            return await super().call(request, **patience)
+            return await super().call(request, **options)
         if not self.is_before:
-            answer = await super().call(request, **patience)
+            answer = await super().call(request, **options)
         self.reached.set()
         await self.may_go_on.wait()
-        return answer if not self.is_before else await super().call(request, **patience)
+        return answer if not self.is_before else await super().call(request, **options)
 
 
 async def test_a_touch_refused_after_the_end_is_not_a_loss(served: ServedNode) -> None:
@@ -906,15 +907,15 @@ async def test_an_unknown_ticket_does_not_block_the_queue(served: ServedNode) ->
 async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -> None:
     """The session is not lost."""
 
-    class Deaf(Client):
+    class Deaf(InterceptedClient):
         deaf = False
         asked = 0
 
-        async def call(self, request: Request, **patience: Any) -> Response:
+        async def call(self, request: Request, **options: Any) -> Response:
             if self.deaf and request.path.endswith("/work"):
                 self.asked += 1
                 raise Timeout("nobody leads")
-            return await super().call(request, **patience)
+            return await super().call(request, **options)
 
     said: list[Exception] = []
     async with Deaf(served.endpoint) as client:

@@ -12,7 +12,7 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.schema.levels import LEVEL
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc.requests import path_of
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
 from coterie.gateway.events.watchers import NOTIFY_EVERY_S, Hub, Watcher
 from coterie.machine.kernel.entry import LogEntry

@@ -16,7 +16,7 @@ import pytest
 import pytest_asyncio
 
 from coterie.client.aio import Client
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc.requests import Request
 from tests.docs.comparing import is_shown
 from tests.docs.pages import ELSEWHERE, Block, blocks_of, pages, text_of
 from tests.integration.cluster import NAMES, Cluster, started

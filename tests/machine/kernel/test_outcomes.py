@@ -24,7 +24,7 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened
-from coterie.client.rpc.retry import new_key
+from coterie.client.rpc.requests import new_key
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
 from coterie.machine.kernel.outcomes import RequestMemory, size_of
 from coterie.machine.machine import Machine

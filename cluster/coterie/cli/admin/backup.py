@@ -29,6 +29,7 @@ from coterie.cli.support.options import (
     timeout_option,
     tls_context,
 )
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 
 if TYPE_CHECKING:
@@ -257,7 +258,8 @@ def _pieces(url: str) -> Iterator[bytes]:
         urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls_context())
     )
     try:
-        request = urllib.request.Request(f"{url}/v1/cluster/backup", headers=authorization())  # noqa: S310 - endpoints are http or https
+        target = url + operations.get_cluster_backup.path
+        request = urllib.request.Request(target, headers=authorization())  # noqa: S310 - endpoints are http or https
         with opener.open(request, timeout=SILENCE_S_MAX) as response:
             while piece := response.read1(PIECE_BYTES):
                 yield piece

@@ -29,7 +29,8 @@ from coterie.cli.support.options import (
     timeout_option,
 )
 from coterie.cli.support.rendering import table
-from coterie.client.rpc.retry import Request, new_key, path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import new_key
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -217,11 +218,8 @@ class Bench:
         """Renew the sessions until cancelled."""
         while True:
             await asyncio.sleep(TTL_MS / 3_000)
-            request = Request(
-                "POST", "/v1/sessions/keepalive", {"sessions": sessions}, is_repeatable=True
-            )
             with contextlib.suppress(CoterieError):
-                await client.call(request)
+                await client.call(operations.renew_sessions(sessions=sessions))
 
     async def _work(self, client: Client, session: str, name: str, number: int) -> None:
         has_jobs = self._mix == "jobs" or (self._mix == "mixed" and number % 2 == 1)
@@ -238,13 +236,14 @@ class Bench:
         await self._timed("release", client.release(session, name, grant.token))
 
     async def _job(self, client: Client, session: str, name: str) -> None:
-
-        await self._timed("put", _post(client, path_of("tubes", name, "jobs"), body="x"))
-        path = path_of("tubes", name, "reserve")
-        body = await self._timed("reserve", _post(client, path, session=session))
-        for job in body["jobs"]:
-            path = path_of("jobs", str(job["job"]), "delete")
-            await self._timed("delete", _post(client, path, token=job["token"]))
+        await self._timed("put", client.call(operations.put_job(name, body="x")))
+        reserved = await self._timed(
+            "reserve", client.call(operations.reserve_jobs(name, session=session))
+        )
+        for job in reserved.body["jobs"]:
+            await self._timed(
+                "delete", client.call(operations.delete_job(job["job"], token=job["token"]))
+            )
 
     async def _timed(self, name: str, request: Awaitable[Any]) -> Any:
         loop = asyncio.get_running_loop()
@@ -258,18 +257,14 @@ class Bench:
         with contextlib.suppress(CoterieError):
             for session in sessions:
                 await client.close_session(session)
-            path = f"/v1/tubes?prefix={prefix}&limit=1000"
-            tubes = (await client.call(Request("GET", path))).body["tubes"]
-            assert isinstance(tubes, list)
+            tubes = (await client.call(operations.list_tubes(prefix=prefix, limit=1_000))).body[
+                "tubes"
+            ]
             for tube in tubes:
-                while True:
-                    path = path_of("tubes", tube["tube"], "jobs") + "?limit=1000"
-                    jobs = (await client.call(Request("GET", path))).body["jobs"]
-                    if not isinstance(jobs, list) or not jobs:
-                        break
+                listing = operations.list_jobs(tube["tube"], limit=1_000)
+                while jobs := (await client.call(listing)).body["jobs"]:
                     for job in jobs:
-                        path = path_of("jobs", str(job["job"]))
-                        await client.call(Request("DELETE", path, key=new_key()))
+                        await client.call(operations.cancel_job(job["job"]))
             return
         echo_err(
             f"coterie bench: cleanup failed; delete the jobs of the tubes {prefix}-… if there are any"
@@ -281,8 +276,3 @@ class Bench:
             click.echo(table(head, [list(row.values()) for row in rows]))
         for code, count in self._measured.errors.items():
             click.echo(f"! {count} errors: {code}")
-
-
-async def _post(client: Client, path: str, **body: object) -> dict[str, Any]:
-
-    return (await client.call(Request("POST", path, body, key=new_key()))).body

@@ -15,14 +15,13 @@ from typing import Literal, NamedTuple
 
 from coterie.cli.admin.status import (
     KEEP_ONE_CLUSTER,
-    Diagnosis,
     best_of,
     diverged,
     judge,
     role_of,
     several_clusters,
 )
-from coterie.client.responses import ClusterState
+from coterie.client.rpc.responses import ClusterView
 from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import Address
@@ -176,7 +175,7 @@ def _address(name: str, address: Address, *, is_running: bool) -> Finding:
 
 
 def cluster_health(
-    states: Mapping[str, Diagnosis], failures: Mapping[str, str], config: Config | None
+    states: Mapping[str, ClusterView], failures: Mapping[str, str], config: Config | None
 ) -> list[Finding]:
     """Check the leader, missing and slow nodes, versions, and whether all states are equal.
 
@@ -211,7 +210,7 @@ def cluster_health(
     return findings
 
 
-def _lags(best: ClusterState) -> list[Finding]:
+def _lags(best: ClusterView) -> list[Finding]:
     slow = [node for node in best.nodes if (node.lag or 0) > LAG_HIGH]
     cure = "wait; if it does not catch up, its disk or network is too slow for the load"
     if not slow:
@@ -223,7 +222,7 @@ def _lags(best: ClusterState) -> list[Finding]:
     ]
 
 
-def _versions(best: ClusterState) -> list[Finding]:
+def _versions(best: ClusterView) -> list[Finding]:
     found: dict[str, list[str]] = {}
     for node in best.nodes:
         if node.version:

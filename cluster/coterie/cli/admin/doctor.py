@@ -25,7 +25,8 @@ from coterie.cli.support.options import (
     use_certificate_of,
 )
 from coterie.cli.support.rendering import dump, format_of, styled
-from coterie.client.responses import ClusterState
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.config import settings
 from coterie.config.loading import load
@@ -167,7 +168,7 @@ def _own_url(config: settings.Config) -> str:
     return f"{scheme}://{Address(host, config.http.port)}"
 
 
-def _node_urls(states: Iterable[ClusterState]) -> list[str]:
+def _node_urls(states: Iterable[ClusterView]) -> list[str]:
     addresses = (node.http for state in states for node in state.nodes if node.http)
     return list(dict.fromkeys(at if "://" in at else f"http://{at}" for at in addresses))
 
@@ -187,7 +188,7 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
         for node, url in urls.items():
             try:
-                async with http.get(f"{url}/livez") as response:
+                async with http.get(url + operations.get_liveness.path) as response:
                     date = parsedate_to_datetime(response.headers["Date"])
             except (aiohttp.ClientError, TimeoutError, OSError, KeyError, ValueError):
                 continue

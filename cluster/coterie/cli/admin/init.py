@@ -26,8 +26,9 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import Policy, Request, value_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError, Refused
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ def _ids(keep_tokens: str | None) -> list[str] | None:
     return {"all": ["*"], "none": []}.get(keep_tokens, keep_tokens.split(","))
 
 
-def _report_restore(info: BackupInfo, state: ClusterState, above: int | None) -> None:
+def _report_restore(info: BackupInfo, state: ClusterView, above: int | None) -> None:
     at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
     click.echo(
         f"restored {info.cluster} as of {at:%Y-%m-%d %H:%M:%SZ}, position {info.index}; all later "
@@ -200,19 +201,19 @@ class _Nodes:
             with click.progressbar(pieces, count, "sending the backup", file=sys.stderr) as bar:
                 for piece in bar:
                     data = {"base64": base64.b64encode(piece).decode()}
-                    body = {"backup": name, "offset": reader.size, "data": data}
+                    request = operations.upload_backup(backup=name, offset=reader.size, data=data)
                     reader.feed(piece)
-                    client.call(Request("POST", "/v1/cluster/upload", body, is_repeatable=True))
+                    client.call(request.without_key())
             return reader.finish()
         except (BackupInvalid, OSError) as error:
             exit_with(exits.REFUSED, f"{self._verb}: {error}")
 
-    def init(self, body: dict[str, object]) -> ClusterState:
+    def init(self, body: dict[str, object]) -> ClusterView:
         """Ask the founder, and again while its peers are starting; return its first state."""
         # Loading a large backup takes minutes.
         client = blocking_client([self._url], _HOUR_MS, Policy(attempt_ms=_HOUR_MS, attempts_max=1))
         try:
-            response = self._repeat(lambda: client.call(Request("POST", "/v1/cluster/init", body)))
+            return self._repeat(lambda: client.send(operations.init_cluster(**body)))
         except CoterieError as error:
             if error.definite:
                 raise
@@ -221,9 +222,8 @@ class _Nodes:
                 f"{self._verb}: {error.detail}; the cluster may have been founded: start this node "
                 "again with its data folder, and see coterie status",
             )
-        return value_of(response, ClusterState)
 
-    def until_ready(self) -> ClusterState:
+    def until_ready(self) -> ClusterView:
         """Wait until all nodes have the log; return the first state of the ready cluster."""
         client = blocking_client([self._url], 10_000)
         deadline_s, first = time.monotonic() + self._wait_s, None
@@ -248,10 +248,10 @@ class _Nodes:
                 )
             time.sleep(POLL_S)
 
-    def _states(self) -> Mapping[str, ClusterState]:
+    def _states(self) -> Mapping[str, ClusterView]:
         """Return the states of the endpoints that respond; raise if none does."""
         results = request_each(self._endpoints, 2_000)
-        states = {url: one for url, one in results.items() if isinstance(one, ClusterState)}
+        states = {url: one for url, one in results.items() if isinstance(one, ClusterView)}
         if not states and isinstance(error := results[self._endpoints[0]], CoterieError):
             raise error
         return states

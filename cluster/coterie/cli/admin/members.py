@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -23,8 +23,9 @@ from coterie.cli.support.options import (
     stacked,
     timeout_option,
 )
-from coterie.client.responses import ClusterState, NodeState
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.responses import ClusterView, NodeView
 from coterie.errors import CoterieError
 
 EPILOG = """
@@ -106,7 +107,7 @@ def add(
     """
     members = _Members(endpoints, timeout_ms)
     body = {"name": name, "address": address, "voter": not learner}
-    members.change("POST", (), body | ({"replaces": replaces} if replaces else {}))
+    members.change(operations.add_member(**body, replaces=replaces or None))
     members.wait(name, "learner" if learner else "voter", wait_ms)
 
 
@@ -117,7 +118,7 @@ def remove(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
     """Remove a node. Stop it afterwards; its data folder cannot be used again."""
     members = _Members(endpoints, timeout_ms)
     is_member = members.node(name) is not None
-    members.change("DELETE", (name,), may_be_missing=is_member)
+    members.change(operations.remove_member(name), may_be_missing=is_member)
     click.echo(f"{name} is removed; stop it now")
 
 
@@ -130,7 +131,7 @@ def update(name: str, address: str, timeout_ms: int, endpoints: tuple[str, ...])
 
     The node keeps its data folder. Run this before or after it moves.
     """
-    _Members(endpoints, timeout_ms).change("POST", (name, "update"), {"address": address})
+    _Members(endpoints, timeout_ms).change(operations.update_member(name, address=address))
     click.echo(f"{name} has the address {address}")
 
 
@@ -141,7 +142,7 @@ def update(name: str, address: str, timeout_ms: int, endpoints: tuple[str, ...])
 def promote(name: str, wait_ms: int, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
     """Make a learner a voter."""
     members = _Members(endpoints, timeout_ms)
-    members.change("POST", (name, "promote"))
+    members.change(operations.promote_member(name))
     members.wait(name, "voter", wait_ms)
 
 
@@ -150,7 +151,7 @@ def promote(name: str, wait_ms: int, timeout_ms: int, endpoints: tuple[str, ...]
 @_options
 def demote(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
     """Make a voter a learner, for example before a long maintenance."""
-    _Members(endpoints, timeout_ms).change("POST", (name, "demote"))
+    _Members(endpoints, timeout_ms).change(operations.demote_member(name))
     click.echo(f"{name} is a learner")
 
 
@@ -185,7 +186,7 @@ def replace(
         )
     if by is not None or node is None or node.member != "joining":
         body = {} if by is None else {"by": by[0], "address": by[1]}
-        members.change("POST", (name, "replace"), body)
+        members.change(operations.replace_member(name, **body))
     members.wait(name if by is None else by[0], "voter", wait_ms)
 
 
@@ -195,18 +196,16 @@ class _Members:
     def __init__(self, endpoints: tuple[str, ...], timeout_ms: int) -> None:
         self._client = blocking_client(endpoints, timeout_ms)
 
-    def state(self) -> ClusterState:
+    def state(self) -> ClusterView:
         """Return the state of the cluster; exit if no node responds."""
         with exits.on_error("coterie members"):
             return cluster_state(self._client)
 
-    def node(self, name: str) -> NodeState | None:
+    def node(self, name: str) -> NodeView | None:
         """Return a node, if it is a member."""
         return next((node for node in self.state().nodes if node.id == name), None)
 
-    def change(
-        self, method: str, path: tuple[str, ...], body: Any = None, *, may_be_missing: bool = False
-    ) -> None:
+    def change(self, request: Request, *, may_be_missing: bool = False) -> None:
         """Change the members; exit if this is refused.
 
         Args:
@@ -215,7 +214,7 @@ class _Members:
         """
         with exits.on_error("coterie members"):
             try:
-                self._client.call(Request(method, path_of("cluster", "members", *path), body))
+                self._client.call(request)
             except CoterieError as error:
                 if not (may_be_missing and error.code == "node_not_found"):
                     raise
@@ -243,7 +242,7 @@ class _Members:
             time.sleep(POLL_S)
 
 
-def _progress(state: ClusterState, node: NodeState) -> str:
+def _progress(state: ClusterView, node: NodeView) -> str:
     if not node.connected:
         peers = ",".join(f"{one.id}={one.address}" for one in state.nodes if one.id != node.id)
         host = (node.address or "").rpartition(":")[0]

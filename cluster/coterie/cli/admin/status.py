@@ -23,9 +23,10 @@ from coterie.cli.support.options import (
     timeout_option,
 )
 from coterie.cli.support.rendering import FORMATS, table
-from coterie.client.responses import ClusterState, NodeState
+from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import conflict_of
-from coterie.client.rpc.retry import Policy, Request, value_of
+from coterie.client.rpc.responses import ClusterView, NodeView
+from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError, WrongCluster
 from coterie.host.clock import wall_ms
 
@@ -48,13 +49,6 @@ Examples:
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 4 unavailable (no leader,
 no node responds, or the endpoints belong to different clusters).
 """
-
-
-class Diagnosis(ClusterState, frozen=True):
-    """The view of a node, with the fields that only operators need."""
-
-    missing_connections: tuple[tuple[str, str], ...] = ()
-    refusals: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class Problem(NamedTuple):
@@ -101,7 +95,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     exit_with(verdict)
 
 
-def several_clusters(states: Mapping[str, ClusterState]) -> str | None:
+def several_clusters(states: Mapping[str, ClusterView]) -> str | None:
     """Describe which node belongs to which cluster, if there are several."""
     if conflict := conflict_of((f"{s.node} {url}", s.cluster_id) for url, s in states.items()):
         return conflict
@@ -117,11 +111,11 @@ def several_clusters(states: Mapping[str, ClusterState]) -> str | None:
     return None
 
 
-def _names(state: ClusterState) -> list[str]:
+def _names(state: ClusterView) -> list[str]:
     return [node.id for node in state.nodes]
 
 
-def best_of(states: list[Diagnosis]) -> Diagnosis | None:
+def best_of(states: list[ClusterView]) -> ClusterView | None:
     """Return the most reliable view: with a leader, of the newest term, from the leader itself.
 
     It contains the position that each node reports of itself, which is newer than that at the leader.
@@ -148,7 +142,7 @@ def best_of(states: list[Diagnosis]) -> Diagnosis | None:
     return replace(best, nodes=nodes)
 
 
-def judge(best: Diagnosis | None, failures: Mapping[str, str]) -> tuple[int, list[Problem]]:
+def judge(best: ClusterView | None, failures: Mapping[str, str]) -> tuple[int, list[Problem]]:
     """Return the verdict and its reasons.
 
     Args:
@@ -163,7 +157,7 @@ def judge(best: Diagnosis | None, failures: Mapping[str, str]) -> tuple[int, lis
     return (DEGRADED if problems else HEALTHY), problems
 
 
-def _problems(best: Diagnosis, silent: dict[str, str]) -> Iterator[Problem]:
+def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
     """Yield the problems in a view.
 
     Args:
@@ -232,12 +226,12 @@ def _problems(best: Diagnosis, silent: dict[str, str]) -> Iterator[Problem]:
         )
 
 
-def is_empty(state: ClusterState) -> bool:
+def is_empty(state: ClusterView) -> bool:
     """Return whether the responding node belongs to no cluster."""
     return state.cluster_id is None and bool(state.why_not_ready)
 
 
-def diverged(best: ClusterState) -> dict[int, list[str]]:
+def diverged(best: ClusterView) -> dict[int, list[str]]:
     """Return, by log position, nodes that have applied the same entries but have different states."""
     digests: dict[int, dict[str, str]] = {}
     for node in best.nodes:
@@ -246,22 +240,24 @@ def diverged(best: ClusterState) -> dict[int, list[str]]:
     return {index: sorted(found.values()) for index, found in digests.items() if len(found) > 1}
 
 
-def role_of(node: NodeState) -> str | None:
+def role_of(node: NodeView) -> str | None:
     """Return the state of a node, or that it is not a voter."""
     is_other = node.member in {"learner", "joining"} and node.state == "follower"
     return node.member if is_other or node.member == "lost" else node.state
 
 
-def request_each(endpoints: Iterable[str], timeout_ms: int) -> dict[str, Diagnosis | CoterieError]:
+def request_each(
+    endpoints: Iterable[str], timeout_ms: int
+) -> dict[str, ClusterView | CoterieError]:
     """Request the view of every endpoint at the same time; return views or errors by URL."""
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
-    results: dict[str, Diagnosis | CoterieError] = {}
+    results: dict[str, ClusterView | CoterieError] = {}
 
     def request(url: str) -> None:
         try:
-            results[url] = value_of(clients[url].call(Request("GET", "/v1/cluster")), Diagnosis)
+            results[url] = clients[url].send(operations.get_cluster())
         except CoterieError as error:
             results[url] = error
 
@@ -275,11 +271,11 @@ def request_each(endpoints: Iterable[str], timeout_ms: int) -> dict[str, Diagnos
 
 def request_states(
     endpoints: Iterable[str], timeout_ms: int
-) -> tuple[dict[str, Diagnosis], dict[str, str]]:
+) -> tuple[dict[str, ClusterView], dict[str, str]]:
     """Like `request_each`, but return the views apart from descriptions of the errors."""
     states, failures = {}, {}
     for url, result in request_each(endpoints, timeout_ms).items():
-        if isinstance(result, Diagnosis):
+        if isinstance(result, ClusterView):
             states[url] = result
             continue
         why = result.detail.removeprefix(f"{url}: ")
@@ -296,7 +292,7 @@ def check_one_cluster(endpoints: Sequence[str]) -> None:
         raise WrongCluster(f"{conflict}; use the endpoints of one cluster")
 
 
-def _as_table(best: ClusterState | None, verdict: int, reasons: list[str]) -> str:
+def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str:
     lines = []
     if best is not None:
         lines.append(
@@ -323,7 +319,7 @@ def _as_table(best: ClusterState | None, verdict: int, reasons: list[str]) -> st
     return "\n".join(lines)
 
 
-def _summary(best: ClusterState) -> list[str]:
+def _summary(best: ClusterView) -> list[str]:
     """Return lines about the voters and the last backup; none if the node does not know them."""
     voters, tolerated = len(best.voters), best.failures_tolerated or 0
     if not voters:

@@ -21,6 +21,7 @@ from coterie.cli.support.options import (
     tls_context,
 )
 from coterie.cli.support.rendering import cell_of, heading_of, styled, table
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 
 if TYPE_CHECKING:
@@ -119,7 +120,9 @@ async def _run(
 
 
 async def _sample(http: aiohttp.ClientSession, endpoints: tuple[str, ...], at_s: float) -> Sample:
-    bodies = await asyncio.gather(*(_get(http, f"{url}/v1/cluster") for url in endpoints))
+    bodies = await asyncio.gather(
+        *(_get(http, url + operations.get_cluster.path) for url in endpoints)
+    )
     states = {
         url: body for url, body in zip(endpoints, bodies, strict=True) if isinstance(body, dict)
     }
@@ -137,9 +140,9 @@ async def _sample(http: aiohttp.ClientSession, endpoints: tuple[str, ...], at_s:
             urls.setdefault(node["id"], at if "://" in at else f"http://{at}")
     base = urls[best["node"]]
     pages, tubes, locks = await asyncio.gather(
-        asyncio.gather(*(_get(http, f"{url}/metrics") for url in urls.values())),
-        _get(http, f"{base}/v1/tubes?consistency=stale&limit=1000"),
-        _get(http, f"{base}/v1/locks?consistency=stale&limit=1000"),
+        asyncio.gather(*(_get(http, url + operations.get_metrics.path) for url in urls.values())),
+        _get(http, base + operations.list_tubes.target(consistency="stale", limit=1_000)),
+        _get(http, base + operations.list_locks.target(consistency="stale", limit=1_000)),
     )
     metrics = {
         node: node_metrics.totals(page)

@@ -8,7 +8,7 @@ import click
 
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import blocking_client, request_options
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
 EPILOG = """
@@ -32,17 +32,17 @@ def command(
 ) -> None:
     """Transfer leadership to another node, for example before maintenance."""
     client = blocking_client(endpoints, timeout_ms)
-    request = Request("POST", path_of("cluster", "transfer"), {"to": to} if to else {})
+    request = operations.transfer_leadership(to=to or None)
     end_s = time.monotonic() + RETRY_S_MAX
     with exits.on_error("coterie transfer", output):
         while True:
             try:
-                body = client.call(request).body
+                result = client.send(request)
                 break
             except CoterieError as error:
                 if error.code != "no_candidate" or time.monotonic() >= end_s:
                     raise
             time.sleep(0.1)
-    leader = body["leader"]
+    leader = result.leader
     text = f"new leader: {leader}" if leader else "transferred; the new leader is not known yet"
-    rendering.echo(output, {"leader": leader, "term": body["term"]}, name=leader, text=text)
+    rendering.echo(output, {"leader": leader, "term": result.term}, name=leader, text=text)

@@ -6,7 +6,7 @@ import click
 
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import blocking_client, cluster_state, request_options
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc import operations
 
 EPILOG = """
 \b
@@ -51,7 +51,7 @@ def finish(timeout_ms: int, endpoints: tuple[str, ...], output: str | None) -> N
 
     Going back is not possible afterwards. This is refused unless every node runs and has the new version.
     """
-    request = Request("POST", path_of("cluster", "upgrade", "finish"))
+    request = operations.finish_upgrade()
     with exits.on_error("coterie upgrade", output):
         level = blocking_client(endpoints, timeout_ms).call(request).body["level"]
     rendering.echo(output, {"level": level}, name=level, text=f"the cluster has level {level}")

@@ -5,12 +5,13 @@ from __future__ import annotations
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import Verb, command_alone
+from coterie.client.rpc import operations
 
 [VERB] = derived(
     OPERATIONS,
     Verb(
         name="whoami",
-        call="GET /v1/whoami",
+        operation=operations.get_identity,
         columns=("principal", "roles", "rights"),
         id_field="principal",
         details="The principal is empty if the cluster has no access control and you have no token.",

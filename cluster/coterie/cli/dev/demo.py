@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from coterie.cli.support.options import async_client, echo_err, exit_with, setting
-from coterie.client.responses import LockGrant, OpenedSession
+from coterie.client.leases.session import OpenedSession
+from coterie.client.rpc.responses import LockGranted
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ class Tour:
         self._print(f"session {session.session} expires 30 s after its last renewal")
         return session
 
-    async def _lock(self, second: Client, session: OpenedSession) -> LockGrant:
+    async def _lock(self, second: Client, session: OpenedSession) -> LockGranted:
         await self._step(f'Acquire the lock "{LOCK}" at n2. Clients can use any node.')
         grant = await second.acquire(session.session, LOCK)
         self._print(f"acquired with fencing token {grant.token}; every grant has a larger one")
@@ -141,7 +142,7 @@ class Tour:
         took_s = asyncio.get_running_loop().time() - began
         self._print(f"new leader after {took_s:.1f} s: {state.leader}, term {state.term}")
 
-    async def _check_holder(self, third: Client, grant: LockGrant) -> None:
+    async def _check_holder(self, third: Client, grant: LockGranted) -> None:
         await self._step("Ask n3 who holds the lock.")
         lock = await third.lock(LOCK)
         held = [(holder.session, holder.token) for holder in lock.holders]
@@ -149,7 +150,7 @@ class Tour:
             raise DemoFailed(f"n3 reports other holders than {grant}: {held}")
         self._print(f"still session {grant.session} with token {grant.token}")
 
-    async def _pass_on(self, third: Client, grant: LockGrant) -> None:
+    async def _pass_on(self, third: Client, grant: LockGranted) -> None:
         await self._step("Let a second client wait for the lock.")
         other = await third.open_session(ttl_ms=30_000, name="demo 2")
         waiting = asyncio.ensure_future(third.acquire(other.session, LOCK, wait_ms=20_000))

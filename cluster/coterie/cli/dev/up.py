@@ -13,7 +13,7 @@ import click
 
 from coterie.cli.support.options import echo_err, exit_with, setting
 from coterie.cli.support.rendering import table
-from coterie.client.responses import ClusterState
+from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS
 from coterie.launcher.logs import parse_record, readable
 
@@ -193,7 +193,7 @@ def _print(text: str) -> None:
 
 
 def _print_leader(
-    before: tuple[str | None, int], states: list[ClusterState]
+    before: tuple[str | None, int], states: list[ClusterView]
 ) -> tuple[str | None, int]:
     """Report a new leader, or its loss; return the leader and the term."""
     if not states:
@@ -207,7 +207,7 @@ def _print_leader(
     return now
 
 
-def welcome(cluster: LocalCluster, state: ClusterState) -> str:
+def welcome(cluster: LocalCluster, state: ClusterView) -> str:
     """Return the addresses of the nodes, and example commands that work in this order."""
     members = tuple(cluster.members.values())
     rows = [

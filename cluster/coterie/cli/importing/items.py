@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from coterie.cli.support.verbs import payload
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
 
 DELAY_MS_MAX = 3_660 * 86_400_000
 NAME_BYTES_MAX = 200
@@ -33,9 +33,7 @@ class ImportItem:
 
     kind: str
     name: str
-    method: str
-    path: str
-    body: Mapping[str, object]
+    request: Request
     digest: str = ""
     buries: bool = False
     creates: bool = False
@@ -117,8 +115,9 @@ def job_item(job: JobFound) -> ImportItem | NotImportable:
     digest = digest_of(
         job.system, job.tube, job.number, job.key or "", job.body, job.priority, job.ttr_ms
     )
-    path = path_of("tubes", job.tube, "jobs")
-    return ImportItem("job", _printable(name), "POST", path, body, digest, job.buried)
+    return ImportItem(
+        "job", _printable(name), operations.put_job(job.tube, **body), digest, job.buried
+    )
 
 
 def digest_of(*parts: str | bytes | int) -> str:

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie.cli.importing.items import NotImportable, SourceError
-from coterie.cli.importing.writer import Importer
-from coterie.client.rpc.retry import path_of
+from coterie.cli.importing.writer import Importer, command_in_batch
+from coterie.client.rpc import operations
 from coterie.errors import Refused
 
 ROOM: Final = "session-queue"
@@ -161,7 +161,7 @@ async def _create(
 
 async def _room(importer: Importer) -> dict[str, Any] | None:
     try:
-        return (await importer.call("GET", path_of("rooms", ROOM))).body
+        return (await importer.call(operations.get_room(ROOM))).body
     except Refused as error:
         if error.code != "room_not_found":
             raise
@@ -169,13 +169,16 @@ async def _room(importer: Importer) -> dict[str, Any] | None:
 
 
 async def _set(importer: Importer, size: int, interval_ms: int, active: int) -> None:
-    body = {"window_size": size, "window_interval": f"{interval_ms}ms", "active_windows": active}
-    await importer.call("PUT", path_of("rooms", ROOM), body)
+    await importer.call(
+        operations.set_room(
+            ROOM, window_size=size, window_interval_ms=interval_ms, active_windows=active
+        )
+    )
 
 
 async def _join(importer: Importer, position: int) -> None:
     """Join until this number of positions has been assigned."""
-    call = f"POST {path_of('rooms', ROOM, 'join')}"
+    join = command_in_batch(operations.join_room(ROOM))
     while (room := await _room(importer)) is not None and room["joined"] < position:
         count = min(JOINS_PER_BATCH, position - room["joined"])
-        await importer.call("POST", path_of("batch"), {"commands": [{"call": call}] * count})
+        await importer.call(operations.run_batch(commands=[join] * count))

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.cli.importing.items import ImportItem, ImportSource, NotImportable, SourceError
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc import operations
 
 _NS_PER_MS: Final = 1_000_000
 _TIMEOUTS: Final = ("wait_timeout", "accept_timeout", "done_timeout", "unused_destroy_timeout")
@@ -44,7 +44,7 @@ def _convert(fifos: list[Any], tickets: list[Any]) -> ImportSource:
             for name in _TIMEOUTS
         }
         body |= {"name": uuid, "allow_overrides": bool(row["allow_overrides"])}
-        result.items.append(ImportItem("fifo", uuid, "POST", path_of("fifos"), body, creates=True))
+        result.items.append(ImportItem("fifo", uuid, operations.create_fifo(**body), creates=True))
     why = (
         "its id would change, so its holder could not use it: wait until the queue is empty, or "
         "let clients take new tickets"

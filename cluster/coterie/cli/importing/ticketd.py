@@ -12,7 +12,8 @@ from typing import Any, Final
 from coterie.cli.importing.items import ImportItem, NotImportable, SourceError
 from coterie.cli.importing.writer import Importer
 from coterie.cli.support.verbs import payload
-from coterie.client.rpc.retry import path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Operation
 from coterie.fronts.gob.decoder import Decoder
 from coterie.fronts.gob.kinds import GobError
 from coterie.fronts.gob.messages import Messages
@@ -93,7 +94,7 @@ async def write(
             if session.name:
                 body["name"] = session.name
             opened = await importer.write(
-                ImportItem("session", session.id, "POST", path_of("sessions"), body)
+                ImportItem("session", session.id, operations.open_session(**body))
             )
             if opened is None:
                 continue
@@ -103,7 +104,11 @@ async def write(
     existing = set() if importer.is_dry else await _imported_tickets(importer, new_ids)
 
     async def add(
-        kind: str, session: str | None, ticket: ImportedTicket, verb: str, **fields: object
+        kind: str,
+        session: str | None,
+        ticket: ImportedTicket,
+        operation: Operation[Any],
+        **fields: object,
     ) -> bool:
         """Issue or claim a ticket; return whether it exists now."""
         name = f"{ticket.resource}/{ticket.name}"
@@ -114,9 +119,8 @@ async def write(
         if (kind, ticket.resource, ticket.name, new_ids[session]) in existing:
             importer.add_existing(kind)
             return True
-        body = {"session": new_ids[session], "ticket": ticket.name, **fields}
-        path = path_of("resources", ticket.resource, verb)
-        return await importer.write(ImportItem(kind, name, "POST", path, body)) is not None
+        request = operation(ticket.resource, session=new_ids[session], ticket=ticket.name, **fields)
+        return await importer.write(ImportItem(kind, name, request)) is not None
 
     for ticket in tickets:
         if ticket.is_lock:
@@ -124,16 +128,16 @@ async def write(
             importer.add_failed(NotImportable("lock", ticket.resource, why))
             continue
         data = payload(ticket.data)
-        is_issued = await add("ticket", ticket.issuer, ticket, "tickets", data=data)
+        is_issued = await add("ticket", ticket.issuer, ticket, operations.issue_ticket, data=data)
         if is_issued and ticket.claimant is not None:
-            await add("claim", ticket.claimant, ticket, "claim")
+            await add("claim", ticket.claimant, ticket, operations.claim_ticket)
     return notes
 
 
 async def _imported_sessions(importer: Importer) -> dict[str, str]:
     """Return the sessions opened by an earlier import, by their ids in ticketd."""
     sessions = {}
-    async for session in importer.pages("sessions"):
+    async for session in importer.pages(operations.list_sessions):
         if (old_id := (session["meta"] or {}).get("ticketd_id")) is not None:
             sessions[str(old_id)] = str(session["session"])
     return sessions
@@ -145,7 +149,7 @@ async def _imported_tickets(
     """Return the tickets and claims of these sessions: kind, resource, ticket, session."""
     return {
         (kind, resource["name"], ticket["ticket"], str(ticket[role]))
-        async for resource in importer.pages("resources")
+        async for resource in importer.pages(operations.list_resources)
         for ticket in resource["tickets"]
         for kind, role in (("ticket", "issuer"), ("claim", "claimant"))
         if ticket[role] in new_ids.values()

@@ -11,17 +11,17 @@ whose digest is listed is not put again, even if a worker has already finished i
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
-from urllib.parse import urlencode
 
 import msgspec
 
 from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
 from coterie.client.aio import Client
 from coterie.client.refusals import BatchRefused
-from coterie.client.rpc.retry import Request, Response, new_key, path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Operation, Request, Response
 from coterie.errors import Refused
 
 TIMEOUT_MS: Final = 60_000
@@ -84,7 +84,7 @@ class Importer:
             self.add_imported(item.kind)
             return {}
         try:
-            response = await self.call(item.method, item.path, item.body)
+            response = await self.call(item.request)
         except Refused as error:
             self.add_failed(NotImportable(item.kind, item.name, error.detail))
             self._step()
@@ -109,22 +109,21 @@ class Importer:
         """Count an item that cannot be imported; not part of the progress."""
         self.counts.failed.append(item)
 
-    async def call(
-        self, method: str, path: str, body: Mapping[str, object] | None = None
-    ) -> Response:
+    async def call(self, request: Request) -> Response:
         """Send a request that is not counted.
 
         Raises:
             CoterieError: it failed.
         """
-        key = None if method == "GET" else new_key()
-        return await self._client.call(Request(method, path, body, key=key), timeout_ms=TIMEOUT_MS)
+        return await self._client.call(request, timeout_ms=TIMEOUT_MS)
 
-    async def pages(self, *path: str, **query: str) -> AsyncIterator[dict[str, Any]]:
-        """Yield all items of a list, e.g. `pages("tubes", "mail", "jobs", state="ready")`."""
+    async def pages(
+        self, operation: Operation[Any], *names: str, **query: str
+    ) -> AsyncIterator[dict[str, Any]]:
+        """Yield all items of a list, e.g. `pages(operations.list_jobs, "mail", state="ready")`."""
         while True:
-            page = (await self.call("GET", f"{path_of(*path)}?{urlencode(query)}")).body
-            for item in page[path[-1]]:
+            page = (await self.call(operation(*names, **query))).body
+            for item in page[operation.path.rpartition("/")[2]]:
                 yield item
             if "next" not in page:
                 return
@@ -138,7 +137,7 @@ class Importer:
         if self.is_dry:
             self.add_imported("job", len(jobs))
             return
-        lists = self.pages("tubes", LIST_TUBE, "jobs", state="delayed")
+        lists = self.pages(operations.list_jobs, LIST_TUBE, state="delayed")
         imported = {digest async for job in lists for digest in str(job["body"]).split()}
         batch: list[ImportItem] = []
         size = 0
@@ -146,7 +145,7 @@ class Importer:
             if job.digest in imported:
                 self.add_existing("job")
                 continue
-            bytes_ = len(msgspec.json.encode(job.body))
+            bytes_ = len(msgspec.json.encode(job.request.body))
             if batch and (len(batch) == JOBS_PER_BATCH or size + bytes_ > BATCH_BYTES):
                 await self._put(batch)
                 batch, size = [], 0
@@ -157,17 +156,14 @@ class Importer:
     async def _put(self, jobs: list[ImportItem]) -> None:
         """Put the jobs and their list in one atomic batch, without those that are refused."""
         while jobs:
-            commands: list[dict[str, object]] = [
-                {
-                    "call": f"POST {path_of('tubes', LIST_TUBE, 'jobs')}",
-                    "body": "\n".join(job.digest for job in jobs),
-                    "delay": f"{DELAY_MS_MAX}ms",
-                },
-                *({"call": f"POST {job.path}", **job.body} for job in jobs),
+            digests = "\n".join(job.digest for job in jobs)
+            put_list = operations.put_job(LIST_TUBE, body=digests, delay_ms=DELAY_MS_MAX)
+            commands = [
+                command_in_batch(each) for each in (put_list, *(job.request for job in jobs))
             ]
-            body: dict[str, object] = {"commands": commands, "atomic": True}
+            batch = operations.run_batch(commands=commands, atomic=True)
             try:
-                answers = (await self.call("POST", path_of("batch"), body)).body["answers"]
+                answers = (await self.call(batch)).body["answers"]
             except BatchRefused as error:
                 if error.refusal["code"] == "queue_full":
                     raise
@@ -185,5 +181,10 @@ class Importer:
             return
 
     async def _bury(self, job: str) -> None:
-        token = (await self.call("POST", path_of("jobs", job, "reserve"), {})).body["token"]
-        await self.call("POST", path_of("jobs", job, "bury"), {"token": token})
+        token = (await self.call(operations.reserve_job(job))).body["token"]
+        await self.call(operations.bury_job(job, token=token))
+
+
+def command_in_batch(request: Request) -> dict[str, object]:
+    """Return a request as a command of a batch."""
+    return {"call": f"{request.method} {request.path}", **(request.body or {})}

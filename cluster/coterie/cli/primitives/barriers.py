@@ -6,6 +6,7 @@ from coterie.api.barriers import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb
+from coterie.client.rpc import operations
 
 GROUP = PrimitiveCommand(
     name="barriers",
@@ -15,7 +16,7 @@ GROUP = PrimitiveCommand(
         OPERATIONS,
         Verb(
             name="enter",
-            call="POST /v1/barriers/{name}/enter",
+            operation=operations.enter_barrier,
             summary="Wait until --size sessions are there; exit code 1 if too few come in time.",
             columns=("name", "token", "size", "session"),
             id_field="token",
@@ -23,13 +24,13 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="show",
-            call="GET /v1/barriers/{name}",
+            operation=operations.get_barrier,
             id_field="name",
             examples=("coterie barriers show import",),
         ),
         Verb(
             name="list",
-            call="GET /v1/barriers",
+            operation=operations.list_barriers,
             items="barriers",
             id_field="name",
             columns=("name", "size", "inside", "waiters#"),
@@ -37,7 +38,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="leave",
-            call="POST /v1/barriers/{name}/leave",
+            operation=operations.leave_barrier,
             details=only_your_own("barriers revoke"),
             summary="Leave, and wait at most --wait until all have left.",
             columns=("remaining",),
@@ -45,7 +46,7 @@ GROUP = PrimitiveCommand(
         ),
         revoke_verb(
             "barrier",
-            call="POST /v1/barriers/{name}/revoke",
+            operation=operations.revoke_barrier,
             examples=('coterie barriers revoke import --token $TOKEN --reason "it hangs"',),
         ),
     ),

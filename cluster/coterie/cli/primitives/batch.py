@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from coterie.cli.support.verbs import CliParameter, Verb, command_alone, option, read_input
+from coterie.client.rpc import operations
 
 
 def read_commands(values: dict[str, Any]) -> dict[str, Any]:
@@ -78,7 +79,7 @@ def numbered(response: dict[str, Any]) -> list[dict[str, Any]]:
 VERB = Verb(
     name="batch",
     summary="Run several commands in one step; exit code 1 if one of them is refused.",
-    call="POST /v1/batch",
+    operation=operations.run_batch,
     parameters=(
         CliParameter(name="commands", is_required=True, metavar="FILE"),
         option("atomic", "Run all commands, or none if one would be refused.", kind="switch"),

@@ -6,6 +6,7 @@ from typing import Any
 
 from coterie.cli.support.rendering import rows
 from coterie.cli.support.verbs import Verb, command_alone
+from coterie.client.rpc import operations
 
 _COLUMNS = ("session", "want", "blocked_by")
 
@@ -26,7 +27,7 @@ def render(response: dict[str, Any]) -> str:
 VERB = Verb(
     name="deadlocks",
     summary="List the sessions that wait for each other.",
-    call="GET /v1/deadlocks",
+    operation=operations.list_deadlocks,
     render=render,
     view=lambda response: [step for one in response["deadlocks"] for step in one["circle"]],
     columns=_COLUMNS,

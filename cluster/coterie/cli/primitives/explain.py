@@ -7,6 +7,7 @@ from typing import Any
 from coterie.api.schema.durations import roughly
 from coterie.cli.support.rendering import cell, cell_of, heading_of, styled, table
 from coterie.cli.support.verbs import SESSIONS, CliParameter, Verb, command_alone, option
+from coterie.client.rpc import operations
 
 _COLUMNS = ("session", "token", "position", "since_ms_ago", "session_expires_in_ms")
 
@@ -53,7 +54,7 @@ def _state(want: dict[str, Any]) -> str:
 VERB = Verb(
     name="explain",
     summary="Explain why a session waits: the holders, the waiters ahead, and deadlocks.",
-    call="GET /v1/explain",
+    operation=operations.explain_wait,
     parameters=(
         CliParameter(
             name="session",

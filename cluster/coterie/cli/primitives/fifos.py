@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.fifos import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import PrimitiveCommand, Verb, option
+from coterie.client.rpc import operations
 
 GROUP = PrimitiveCommand(
     name="fifos",
@@ -14,14 +15,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="new",
             summary="Create a FIFO queue, unless one with the same name and settings exists.",
-            call="POST /v1/fifos",
+            operation=operations.create_fifo,
             columns=("fifo", "wait_timeout_ms", "accept_timeout_ms", "done_timeout_ms"),
             id_field="fifo",
             examples=("FIFO=$(coterie fifos new --name checkout --accept-timeout 30s -o name)",),
         ),
         Verb(
             name="ticket",
-            call="POST /v1/fifos/{fifo}/tickets",
+            operation=operations.join_fifo,
             columns=("fifo", "ticket", "state", "position", "ahead", "eta_ms"),
             id_field="ticket",
             examples=("TICKET=$(coterie fifos ticket $FIFO -o name)",),
@@ -29,26 +30,26 @@ GROUP = PrimitiveCommand(
         Verb(
             name="wait",
             summary="Wait for the ticket's turn and accept it; exit code 1 if --wait runs out.",
-            call="POST /v1/fifos/{fifo}/tickets/{ticket}/wait",
+            operation=operations.await_turn,
             columns=("fifo", "ticket", "state", "token"),
             id_field="token",
             examples=("TOKEN=$(coterie fifos wait $FIFO $TICKET --wait 30s -o name)",),
         ),
         Verb(
             name="status",
-            call="GET /v1/fifos/{fifo}/tickets/{ticket}",
+            operation=operations.get_fifo_ticket,
             id_field="ticket",
             examples=("coterie fifos status $FIFO $TICKET",),
         ),
         Verb(
             name="done",
-            call="POST /v1/fifos/{fifo}/tickets/{ticket}/done",
+            operation=operations.finish_turn,
             columns=("done",),
             examples=("coterie fifos done $FIFO $TICKET --token $TOKEN",),
         ),
         Verb(
             name="leave",
-            call="DELETE /v1/fifos/{fifo}/tickets/{ticket}",
+            operation=operations.leave_fifo,
             done_text="given up",
             examples=(
                 "SECOND=$(coterie fifos ticket $FIFO -o name)",
@@ -57,14 +58,14 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="show",
-            call="GET /v1/fifos/{fifo}",
+            operation=operations.get_fifo,
             id_field="fifo",
             examples=("coterie fifos show $FIFO --limit 20",),
         ),
         Verb(
             name="list",
             summary="List the FIFO queues.",
-            call="GET /v1/fifos",
+            operation=operations.list_fifos,
             items="fifos",
             id_field="fifo",
             columns=("fifo", "length", "hold_times.mean_ms", "hold_times.p90_ms"),
@@ -72,7 +73,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/fifos/{fifo}",
+            operation=operations.delete_fifo,
             parameters=(option("force", "Also if it has tickets.", place="query", kind="switch"),),
             done_text="deleted",
             examples=("coterie fifos delete $FIFO --force",),

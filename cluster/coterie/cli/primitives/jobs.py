@@ -20,12 +20,13 @@ from coterie.cli.support.verbs import (
     part,
     standard_input,
 )
-from coterie.client.rpc.retry import Request, new_key
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request, new_key
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
 
-TUBES = NameSource("/v1/tubes", "tubes", "tube")
+TUBES = NameSource(operations.list_tubes.path, "tubes", "tube")
 _JOBS = part("job", is_many=True)
 _STATE = option("state", "State of the jobs.", place="query", kind=STATES, default="ready")
 ERROR = option("error", "Why the attempt failed. Without this option, it does not count as failed.")
@@ -96,7 +97,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="put",
             summary="Put jobs into a tube: one for each BODY, or one from standard input.",
-            call="POST /v1/tubes/{tube}/jobs",
+            operation=operations.put_job,
             parameters=(
                 CliParameter(name="body", kind="payload", is_many=True, metavar="[BODY]..."),
                 CliParameter(
@@ -128,7 +129,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="peek",
-            call="GET /v1/tubes/{tube}/peek",
+            operation=operations.peek_job,
             parameters=(_STATE,),
             items="job",
             id_field="job",
@@ -138,7 +139,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="reserve",
             summary="Reserve ready jobs, or wait for one; exit code 1 if there is none.",
-            call="POST /v1/reserve",
+            operation=operations.reserve_from_tubes,
             parameters=(
                 CliParameter(
                     name="tubes",
@@ -157,14 +158,14 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="touch",
-            call="POST /v1/jobs/{job}/touch",
+            operation=operations.touch_job,
             columns=("job", "tube", "state", "expires_in_ms"),
             id_field="job",
             examples=("coterie jobs touch $1 --token $2",),
         ),
         Verb(
             name="release",
-            call="POST /v1/jobs/{job}/release",
+            operation=operations.release_job,
             parameters=(ERROR,),
             prepare=with_error,
             columns=_COLUMNS,
@@ -173,7 +174,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="bury",
-            call="POST /v1/jobs/{job}/bury",
+            operation=operations.bury_job,
             parameters=(ERROR,),
             prepare=with_error,
             columns=_COLUMNS,
@@ -183,7 +184,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="kick",
             summary="Make buried or delayed jobs ready.",
-            call="POST /v1/jobs/{job}/kick",
+            operation=operations.kick_job,
             parameters=(_JOBS,),
             make_body=dict,  # Leaves out --token, which the API ignores.
             one_request_per="job",
@@ -193,14 +194,14 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="kick-tube",
-            call="POST /v1/tubes/{tube}/kick",
+            operation=operations.kick_tube,
             columns=("tube", "kicked", "left"),
             examples=("coterie jobs kick-tube mail --bound 10",),
         ),
         Verb(
             name="purge",
             summary="Delete the jobs of a tube, including reserved ones: their workers lose them.",
-            call="POST /v1/tubes/{tube}/purge",
+            operation=operations.purge_tube,
             run=purge,
             is_repeatable=True,
             columns=("tube", "purged"),
@@ -208,14 +209,14 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="show",
-            call="GET /v1/jobs/{job}",
+            operation=operations.get_job,
             id_field="job",
             examples=("coterie jobs show $JOB",),
         ),
         Verb(
             name="list",
             summary="List the jobs of a tube in one state, in order.",
-            call="GET /v1/tubes/{tube}/jobs",
+            operation=operations.list_jobs,
             parameters=(
                 _STATE,
                 CliParameter(
@@ -242,7 +243,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="tubes",
             summary="List the tubes in use, with their jobs by state.",
-            call="GET /v1/tubes",
+            operation=operations.list_tubes,
             items="tubes",
             id_field="tube",
             columns=("tube", "ready", "delayed", "reserved", "buried", "waiting", "paused"),
@@ -250,20 +251,20 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="tube",
-            call="GET /v1/tubes/{tube}",
+            operation=operations.get_tube,
             id_field="tube",
             examples=("coterie jobs tube mail",),
         ),
         Verb(
             name="pause",
-            call="PUT /v1/tubes/{tube}/pause",
+            operation=operations.pause_tube,
             parameters=(CliParameter(name="for", kind="time", is_required=True, metavar="TIME"),),
             columns=("tube", "paused", "resumes_in_ms"),
             examples=("coterie jobs pause mail 10m", "coterie jobs pause mail 0"),
         ),
         Verb(
             name="delete",
-            call="POST /v1/jobs/{job}/delete",
+            operation=operations.delete_job,
             parameters=(
                 option(
                     "token",
@@ -278,7 +279,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="cancel",
             summary="Cancel jobs that are not reserved; exit code 1 if one is.",
-            call="DELETE /v1/jobs/{job}",
+            operation=operations.cancel_job,
             parameters=(_JOBS,),
             one_request_per="job",
             success="cancelled",
@@ -291,7 +292,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="cancel-key",
-            call="DELETE /v1/tubes/{tube}/jobs",
+            operation=operations.cancel_job_by_key,
             parameters=(CliParameter(name="key", place="query", is_required=True),),
             success="cancelled",
             columns=("job", "cancelled", "state", "expires_in_ms"),

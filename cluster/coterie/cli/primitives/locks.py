@@ -22,8 +22,9 @@ from coterie.cli.support.verbs import (
     option,
     token_pairs,
 )
+from coterie.client.rpc import operations
 
-LOCKS = NameSource("/v1/locks", "locks")
+LOCKS = NameSource(operations.list_locks.path, "locks")
 
 
 def acquired(body: dict[str, Any]) -> dict[str, Any]:
@@ -54,7 +55,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="acquire",
             summary="Acquire a lock, waiting at most --wait; exit code 1 if it is held.",
-            call="POST /v1/locks/{name}/acquire",
+            operation=operations.acquire_lock,
             columns=("name", "token", "mode", "session"),
             id_field="token",
             details="-o name prints the fencing token, which increases with every grant. Send it with "
@@ -67,9 +68,8 @@ GROUP = PrimitiveCommand(
         Verb(
             name="check",
             summary="Check whether a token is still valid; exit code 1 if it is not.",
-            call="POST /v1/locks/{name}/check",
+            operation=operations.check_lock,
             parameters=(LOCK_TOKEN,),
-            is_query=True,
             success="valid",
             columns=("valid", "current_token"),
             id_field="current_token",
@@ -78,14 +78,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="show",
             summary="Show the holders of a lock and its waiters, in order.",
-            call="GET /v1/locks/{name}",
+            operation=operations.get_lock,
             id_field="name",
             examples=("coterie locks show orders",),
         ),
         Verb(
             name="list",
             summary="List the locks that are held or waited for.",
-            call="GET /v1/locks",
+            operation=operations.list_locks,
             parameters=(
                 option(
                     "order",
@@ -105,7 +105,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release",
             summary="Release a lock, if the token is still valid.",
-            call="POST /v1/locks/{name}/release",
+            operation=operations.release_lock,
             details=only_your_own("locks revoke"),
             parameters=(LOCK_TOKEN,),
             columns=("released",),
@@ -113,7 +113,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="history",
-            call="GET /v1/locks/{name}/history",
+            operation=operations.get_lock_history,
             parameters=(
                 option(
                     "since",
@@ -149,7 +149,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="acquire-all",
             summary="Acquire several locks in one step, all or none.",
-            call="POST /v1/locks/acquire",
+            operation=operations.acquire_locks,
             parameters=(
                 CliParameter(name="names", is_many=True, completion=LOCKS, metavar="[NAME]..."),
                 option(
@@ -171,7 +171,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release-all",
             summary="Release several locks, all or none.",
-            call="POST /v1/locks/release",
+            operation=operations.release_locks,
             details=only_your_own("locks revoke"),
             parameters=(
                 CliParameter(name="names", is_required=True, is_many=True, metavar="NAME=TOKEN..."),
@@ -183,7 +183,7 @@ GROUP = PrimitiveCommand(
         ),
         revoke_verb(
             "lock",
-            call="POST /v1/locks/{name}/revoke",
+            operation=operations.revoke_lock,
             examples=(
                 'coterie locks revoke catalogue --reason "deploy 812"',
                 "coterie locks revoke orders --force  # only if you know that the holder is dead",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import PrimitiveCommand, Verb
+from coterie.client.rpc import operations
 
 GROUP = PrimitiveCommand(
     name="quotas",
@@ -16,14 +17,14 @@ GROUP = PrimitiveCommand(
         OPERATIONS,
         Verb(
             name="set",
-            call="PUT /v1/quotas/{objects}",
+            operation=operations.set_quota,
             columns=("objects", "limit"),
             id_field="objects",
             examples=('coterie quotas set "*/team-a/" --limit 1000',),
         ),
         Verb(
             name="list",
-            call="GET /v1/quotas",
+            operation=operations.list_quotas,
             items="quotas",
             columns=("objects", "used", "limit"),
             id_field="objects",
@@ -31,7 +32,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/quotas/{objects}",
+            operation=operations.delete_quota,
             done_text="deleted",
             examples=('coterie quotas delete "*/team-a/"',),
         ),

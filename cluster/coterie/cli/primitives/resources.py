@@ -9,8 +9,9 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
+from coterie.client.rpc import operations
 
-RESOURCES = NameSource("/v1/resources", "resources")
+RESOURCES = NameSource(operations.list_resources.path, "resources")
 _TICKET = CliParameter(name="ticket", is_required=True)
 
 GROUP = PrimitiveCommand(
@@ -23,7 +24,7 @@ GROUP = PrimitiveCommand(
         OPERATIONS,
         Verb(
             name="issue",
-            call="POST /v1/resources/{name}/tickets",
+            operation=operations.issue_ticket,
             parameters=(_TICKET,),
             columns=("name", "ticket", "token", "session", "created", "claimant"),
             id_field="ticket",
@@ -32,7 +33,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="claim",
             summary="Claim a ticket, waiting at most --wait; exit code 1 if none is free.",
-            call="POST /v1/resources/{name}/claim",
+            operation=operations.claim_ticket,
             columns=("name", "ticket", "token", "data", "issuer"),
             id_field="token",
             details="-o name prints the token; -o json prints all fields.",
@@ -41,8 +42,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="check",
             summary="Check whether a token is still valid; exit code 1 if it is not.",
-            call="POST /v1/resources/{name}/tickets/{ticket}/check",
-            is_query=True,
+            operation=operations.check_ticket,
             success="valid",
             columns=("valid", "current_token"),
             id_field="current_token",
@@ -50,20 +50,20 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="ticket",
-            call="GET /v1/resources/{name}/tickets/{ticket}",
+            operation=operations.get_ticket,
             id_field="ticket",
             examples=("coterie resources ticket gpus gpu-1",),
         ),
         Verb(
             name="show",
-            call="GET /v1/resources/{name}",
+            operation=operations.get_resource,
             id_field="name",
             examples=("coterie resources show gpus",),
         ),
         Verb(
             name="list",
             summary="List the resources that have tickets or waiters.",
-            call="GET /v1/resources",
+            operation=operations.list_resources,
             items="resources",
             id_field="name",
             columns=("name", "ticket_count", "free_count", "queue_length"),
@@ -72,7 +72,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release",
             summary="Release a claimed ticket.",
-            call="POST /v1/resources/{name}/release",
+            operation=operations.release_ticket,
             details=only_your_own("resources revoke-claim"),
             parameters=(_TICKET,),
             columns=("released",),
@@ -81,12 +81,12 @@ GROUP = PrimitiveCommand(
         revoke_verb(
             "resource",
             name="revoke-claim",
-            call="POST /v1/resources/{name}/revoke",
+            operation=operations.revoke_claim,
             examples=('coterie resources revoke-claim gpus --ticket gpu-1 --reason "new driver"',),
         ),
         Verb(
             name="revoke",
-            call="DELETE /v1/resources/{name}/tickets/{ticket}",
+            operation=operations.revoke_ticket,
             parameters=(replace(SESSION, place="query"),),
             details='To end only the claim, use "coterie resources revoke-claim".',
             columns=("revoked", "claimant"),

@@ -15,8 +15,10 @@ from coterie.api.schema.durations import roughly
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.rendering import cell
 from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
+from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.retry import POLL_MS_MOST, Request, new_key
+from coterie.client.rpc.requests import Request, new_key
+from coterie.client.rpc.retry import POLL_MS_MOST
 from coterie.errors import CoterieError, Indefinite, Refused
 
 if TYPE_CHECKING:
@@ -103,7 +105,7 @@ def _wait(client: BlockingClient, path: str, body: FieldValues, until_ms: int | 
 def _with_name(client: BlockingClient, session: str) -> str:
     """Return the id of a session, and its name if the user may read it."""
     with contextlib.suppress(CoterieError):
-        view = client.call(Request("GET", f"/v1/sessions/{session}?entries=1")).body
+        view = client.call(operations.get_session(session, entries=1)).body
         if view["name"]:
             return f"{session} ({cell(view['name'], 200)})"
     return session

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb
+from coterie.client.rpc import operations
 
 GROUP = PrimitiveCommand(
     name="roles",
@@ -15,7 +16,7 @@ GROUP = PrimitiveCommand(
         OPERATIONS,
         Verb(
             name="set",
-            call="PUT /v1/roles/{role}",
+            operation=operations.set_role,
             parameters=(CliParameter(name="rights", is_many=True, metavar="RIGHT…"),),
             columns=("role", "rights"),
             id_field="role",
@@ -23,7 +24,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="list",
-            call="GET /v1/roles",
+            operation=operations.list_roles,
             items="roles",
             columns=("role", "rights"),
             id_field="role",
@@ -31,7 +32,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/roles/{role}",
+            operation=operations.delete_role,
             done_text="deleted",
             examples=("coterie roles delete mailer",),
         ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.rooms import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
+from coterie.client.rpc import operations
 
 GROUP = PrimitiveCommand(
     name="rooms",
@@ -14,7 +15,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="set",
             summary="Create a waiting room, or change its settings.",
-            call="PUT /v1/rooms/{room}",
+            operation=operations.set_room,
             parameters=(
                 option(
                     "active_windows",
@@ -29,7 +30,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="join",
-            call="POST /v1/rooms/{room}/join",
+            operation=operations.join_room,
             columns=("room", "position", "status", "ahead", "eta_ms"),
             id_field="token",
             details="-o name prints the pass. Keep it: it contains your position.",
@@ -38,7 +39,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="status",
             summary="Show the position and status of a pass; exit code 1 unless it is active.",
-            call="GET /v1/rooms/{room}/status",
+            operation=operations.get_place,
             parameters=(
                 CliParameter(
                     name="pass",
@@ -55,14 +56,14 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="show",
-            call="GET /v1/rooms/{room}",
+            operation=operations.get_room,
             id_field="room",
             examples=("coterie rooms show sale",),
         ),
         Verb(
             name="list",
             summary="List the waiting rooms.",
-            call="GET /v1/rooms",
+            operation=operations.list_rooms,
             items="rooms",
             id_field="room",
             columns=("room", "waiting", "active", "window_size", "window_interval_ms"),
@@ -70,7 +71,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/rooms/{room}",
+            operation=operations.delete_room,
             done_text="deleted",
             examples=("coterie rooms delete sale",),
         ),

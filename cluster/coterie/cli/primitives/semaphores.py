@@ -7,8 +7,9 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb
+from coterie.client.rpc import operations
 
-SEMAPHORES = NameSource("/v1/semaphores", "semaphores")
+SEMAPHORES = NameSource(operations.list_semaphores.path, "semaphores")
 
 GROUP = PrimitiveCommand(
     name="semaphores",
@@ -19,7 +20,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="set",
             summary="Create a semaphore, or change its limit.",
-            call="PUT /v1/semaphores/{name}",
+            operation=operations.set_semaphore,
             columns=("name", "limit", "previous_limit", "held", "free", "queue_length"),
             id_field="name",
             examples=("coterie semaphores set printers --limit 3",),
@@ -27,7 +28,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="acquire",
             summary="Acquire units, waiting at most --wait; exit code 1 if too few are free.",
-            call="POST /v1/semaphores/{name}/acquire",
+            operation=operations.acquire_semaphore,
             columns=("name", "token", "units", "session"),
             id_field="token",
             examples=("TOKEN=$(coterie semaphores acquire printers --units 2 --wait 30s -o name)",),
@@ -35,8 +36,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="check",
             summary="Check whether a token is still valid; exit code 1 if it is not.",
-            call="POST /v1/semaphores/{name}/check",
-            is_query=True,
+            operation=operations.check_semaphore,
             success="valid",
             columns=("valid", "current_token"),
             id_field="current_token",
@@ -45,14 +45,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="show",
             summary="Show a semaphore: its holders and waiters, in order.",
-            call="GET /v1/semaphores/{name}",
+            operation=operations.get_semaphore,
             id_field="name",
             examples=("coterie semaphores show printers",),
         ),
         Verb(
             name="list",
             summary="List the semaphores.",
-            call="GET /v1/semaphores",
+            operation=operations.list_semaphores,
             items="semaphores",
             id_field="name",
             columns=("name", "limit", "held", "free", "queue_length"),
@@ -61,7 +61,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release",
             summary="Release the units of a grant, or some of them with --units.",
-            call="POST /v1/semaphores/{name}/release",
+            operation=operations.release_semaphore,
             details=only_your_own("semaphores revoke"),
             columns=("released", "units"),
             examples=(
@@ -71,13 +71,13 @@ GROUP = PrimitiveCommand(
         ),
         revoke_verb(
             "semaphore",
-            call="POST /v1/semaphores/{name}/revoke",
+            operation=operations.revoke_semaphore,
             examples=('coterie semaphores revoke printers --token $TOKEN --reason "paper jam"',),
         ),
         Verb(
             name="delete",
             summary="Delete a semaphore without holders and waiters.",
-            call="DELETE /v1/semaphores/{name}",
+            operation=operations.delete_semaphore,
             columns=("deleted",),
             examples=("coterie semaphores delete printers",),
         ),

@@ -11,6 +11,7 @@ from coterie.api.sessions import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
+from coterie.client.rpc import operations
 
 
 def with_meta(body: dict[str, Any]) -> dict[str, Any]:
@@ -56,7 +57,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="open",
             summary="Open a session; it expires --ttl after its last renewal.",
-            call="POST /v1/sessions",
+            operation=operations.open_session,
             parameters=(
                 option("ttl", "Time to live.", kind="time", default="60s"),
                 option("name", "Name to show in lists of holders."),
@@ -78,7 +79,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="keepalive",
             summary="Renew sessions for their whole TTL; exit code 1 if one has ended or is revoked.",
-            call="POST /v1/sessions/keepalive",
+            operation=operations.renew_sessions,
             parameters=(
                 CliParameter(
                     name="sessions",
@@ -98,13 +99,13 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="show",
-            call="GET /v1/sessions/{session}",
+            operation=operations.get_session,
             id_field="session",
             examples=("coterie sessions show $COTERIE_SESSION",),
         ),
         Verb(
             name="list",
-            call="GET /v1/sessions",
+            operation=operations.list_sessions,
             items="sessions",
             id_field="session",
             columns=("session", "name", "ttl_ms", "expires_in_ms", "holds#", "waits#", "meta"),
@@ -113,7 +114,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="close",
             summary="Close sessions, and release everything they hold.",
-            call="DELETE /v1/sessions/{session}",
+            operation=operations.close_session,
             details=only_your_own("sessions revoke"),
             parameters=(part("session", SESSIONS, is_many=True),),
             one_request_per="session",
@@ -122,7 +123,7 @@ GROUP = PrimitiveCommand(
         ),
         revoke_verb(
             "session",
-            call="POST /v1/sessions/{session}/revoke",
+            operation=operations.revoke_session,
             examples=('coterie sessions revoke $OTHER --reason "host a7 hangs"',),
         ),
     ),

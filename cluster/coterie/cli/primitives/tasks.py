@@ -24,8 +24,9 @@ from coterie.cli.support.verbs import (
     read_input,
     token_pairs,
 )
+from coterie.client.rpc import operations
 
-POOLS = NameSource("/v1/pools", "pools", "pool")
+POOLS = NameSource(operations.list_pools.path, "pools", "pool")
 _HELD = CliParameter(name="tasks", is_required=True, is_many=True, metavar="TASK=TOKEN...")
 _COUNTS = ("pool", "added", "updated", "unchanged", "removed", "total")
 _SCHEDULE = (
@@ -117,7 +118,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="put",
             summary="Put tasks into a pool: one-time tasks by id, or any tasks from a file.",
-            call="PUT /v1/pools/{pool}/tasks",
+            operation=operations.put_tasks,
             parameters=(
                 CliParameter(name="tasks", is_many=True, metavar="[TASK]..."),
                 option("data", "Data for the workers."),
@@ -135,7 +136,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="schedule",
             summary="Put one task with a schedule.",
-            call="PUT /v1/pools/{pool}/tasks",
+            operation=operations.put_tasks,
             parameters=(
                 part("pool", POOLS),
                 CliParameter(name="task", is_required=True),
@@ -152,7 +153,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="work",
-            call="POST /v1/pools/{pool}/work",
+            operation=operations.take_tasks,
             items="tasks",
             id_field="id",
             columns=("id", "token", "data", "slot_ms"),
@@ -161,7 +162,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="finish",
             summary="Report finished tasks; exit code 1 if another session holds one of them.",
-            call="POST /v1/pools/{pool}/finish",
+            operation=operations.finish_tasks,
             parameters=(_HELD,),
             prepare=with_tokens,
             view=outcome("finished"),
@@ -172,7 +173,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="release",
-            call="POST /v1/pools/{pool}/release",
+            operation=operations.release_tasks,
             details=only_your_own("tasks revoke"),
             parameters=(_HELD, ERROR),
             prepare=lambda values: with_error(with_tokens(values)),
@@ -184,7 +185,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="leave",
-            call="POST /v1/pools/{pool}/leave",
+            operation=operations.leave_pool,
             details=only_your_own("tasks revoke"),
             columns=("left", "freed"),
             examples=("coterie tasks leave reports",),
@@ -192,44 +193,44 @@ GROUP = PrimitiveCommand(
         revoke_verb(
             "pool",
             replace(part("name", POOLS), metavar="POOL"),
-            call="POST /v1/pools/{name}/revoke",
+            operation=operations.revoke_tasks,
             examples=('coterie tasks revoke reports --task import-8 --reason "it hangs"',),
         ),
         Verb(
             name="pause",
-            call="POST /v1/pools/{pool}/tasks/{task}/pause",
+            operation=operations.pause_task,
             columns=("paused",),
             examples=("coterie tasks pause reports weekly",),
         ),
         Verb(
             name="resume",
-            call="POST /v1/pools/{pool}/tasks/{task}/resume",
+            operation=operations.resume_task,
             columns=("paused",),
             examples=("coterie tasks resume reports weekly",),
         ),
         Verb(
             name="run",
-            call="POST /v1/pools/{pool}/tasks/{task}/run",
+            operation=operations.run_task,
             columns=("run",),
             examples=("coterie tasks run reports weekly",),
         ),
         Verb(
             name="task",
-            call="GET /v1/pools/{pool}/tasks/{task}",
+            operation=operations.get_task,
             id_field="id",
             examples=("coterie tasks task reports weekly",),
         ),
         Verb(
             name="show",
             summary="Show a pool: its workers with their shares, and its tasks.",
-            call="GET /v1/pools/{pool}",
+            operation=operations.get_pool,
             id_field="pool",
             examples=("coterie tasks show reports --limit 20",),
         ),
         Verb(
             name="list",
             summary="List the pools.",
-            call="GET /v1/pools",
+            operation=operations.list_pools,
             items="pools",
             id_field="pool",
             columns=("pool", "task_count", "run_count", "free_count", "session_count", "share"),
@@ -237,13 +238,13 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="remove",
-            call="DELETE /v1/pools/{pool}/tasks/{task}",
+            operation=operations.delete_task,
             columns=("removed", "holders"),
             examples=("coterie tasks remove reports weekly",),
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/pools/{pool}",
+            operation=operations.delete_pool,
             columns=("removed", "tasks"),
             examples=("coterie tasks delete reports",),
         ),

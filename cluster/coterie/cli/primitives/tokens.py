@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -38,7 +39,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="create",
             summary="Create a token, and print it. It cannot be shown again.",
-            call="PUT /v1/tokens/{id}",
+            operation=operations.set_token,
             parameters=(
                 CliParameter(name="principal", is_required=True),
                 CliParameter(
@@ -58,7 +59,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="list",
-            call="GET /v1/tokens",
+            operation=operations.list_tokens,
             items="tokens",
             columns=("id", "principal", "roles", "expires_ms"),
             id_field="id",
@@ -66,7 +67,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
-            call="DELETE /v1/tokens/{id}",
+            operation=operations.delete_token,
             done_text="deleted",
             examples=("coterie tokens delete a7",),
         ),

@@ -22,7 +22,7 @@ from coterie.cli.support.options import (
     format_option,
 )
 from coterie.cli.support.verbs import SESSIONS
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc import operations
 
 if TYPE_CHECKING:
     from coterie.client.rpc.events import WatchItem
@@ -78,7 +78,7 @@ def command(
             async_client(endpoints, timeout_ms) as client,
         ):
             # `client.watch` retries forever; fail early if the cluster is unreachable.
-            await client.call(Request("GET", "/v1/cluster"))
+            await client.call(operations.get_cluster())
             printed = 0
             async with contextlib.aclosing(
                 client.watch(*paths, session=session, after=after)

@@ -14,7 +14,8 @@ from coterie.cli.support.options import WrapperCommand
 from coterie.client.rpc.payloads import payload_of
 
 if TYPE_CHECKING:
-    from coterie.client.holdings import Claim, HeldBySession
+    from coterie.client.leases.grants import HeldBySession
+    from coterie.client.tickets import Claim
 
 EPILOG = """
 \b

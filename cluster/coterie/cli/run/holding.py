@@ -15,11 +15,11 @@ from dataclasses import dataclass
 
 from coterie.cli.support.exits import hint_for
 from coterie.client.aio import Client
-from coterie.client.holdings import HeldBySession
+from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.renewer import OnState
 from coterie.client.refusals import Occupied
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc import operations
 from coterie.client.session import Session
 from coterie.errors import CoterieError, LockLost, Refused
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
@@ -104,7 +104,7 @@ class HoldingRun:
         try:
             await holding.acquire(f"{self.wait_ms}ms")
             self._acquiring = None
-            code = await self._run_command(holding)
+            code = await self._run_command(session, holding)
             await holding.release()
         except LockLost as loss:
             self.log(loss.detail)
@@ -125,12 +125,12 @@ class HoldingRun:
             self.log("the session was renewed again")
         self.guarded.update_deadlines()
 
-    async def _run_command(self, holding: HeldBySession) -> int:
+    async def _run_command(self, session: Session, holding: HeldBySession) -> int:
         command = self.command
         environ = {
             **self.environ,
             **self.variables(holding),
-            "COTERIE_SESSION": holding.session.id,
+            "COTERIE_SESSION": session.id,
             "COTERIE_TOKEN": str(holding.token),
         }
 
@@ -158,7 +158,7 @@ class HoldingRun:
         holder = error.reason.get("holder")
         if not isinstance(holder, str):
             return error.detail
-        request = Request("GET", f"{path_of('sessions', holder)}?consistency=stale")
+        request = operations.get_session(holder, consistency="stale")
         try:
             name = (await self.client.call(request, timeout_ms=NAME_TIMEOUT_MS)).body.get("name")
         except CoterieError:

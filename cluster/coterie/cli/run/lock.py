@@ -24,7 +24,7 @@ from coterie.cli.support.options import (
 )
 
 if TYPE_CHECKING:
-    from coterie.client.holdings import HeldBySession
+    from coterie.client.leases.grants import HeldBySession
     from coterie.client.leases.renewer import OnState
     from coterie.client.session import Session
 

@@ -30,13 +30,14 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
-from coterie.client.rpc.retry import Request
+from coterie.client.rpc import operations
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
-    from coterie.client.jobs import Job, Worker
+    from coterie.client.jobs import Job
     from coterie.client.leases.held import Held
-    from coterie.client.tasks import Runner
+    from coterie.client.workers.runner import Runner
+    from coterie.client.workers.worker import Worker
 
 
 STOPPING_HELP = """
@@ -165,7 +166,7 @@ def work(
 
     async def run() -> None:
         async with async_client(endpoints, timeout_ms) as client:
-            await client.call(Request("GET", "/v1/cluster"))
+            await client.call(operations.get_cluster())
             commands = CommandRunner(command, child_environ(os.environ, endpoints), count)
             worker = make_worker(
                 client,

@@ -15,7 +15,7 @@ from coterie.cli.support.verbs import command_alone
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
-    from coterie.client.tasks import Runner, Task
+    from coterie.client.workers.runner import Runner, Task
 
 _VERB = next(verb for verb in GROUP.verbs if verb.name == "work")
 

@@ -13,7 +13,9 @@ from urllib.parse import quote
 import click
 
 from coterie.cli.support.options import blocking_client, tls_context
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Request, parse_endpoints
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.errors import CoterieError
 
 SHELLS = ("bash", "zsh", "fish")
@@ -75,7 +77,7 @@ def _names(source: NameSource, incomplete: str, endpoints: tuple[str, ...] | Non
         endpoints: base URLs; None for those of the environment.
     """
     path = f"{source.path}?consistency=stale&limit={NAMES_MAX}"
-    if source.path != "/v1/sessions":  # It has no prefix parameter.
+    if source.path != operations.list_sessions.path:  # It has no prefix parameter.
         path += f"&prefix={quote(incomplete, safe='')}"
     try:
         if endpoints is None:

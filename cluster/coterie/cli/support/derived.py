@@ -27,7 +27,7 @@ def derived(operations: Iterable[Operation], *verbs: Verb) -> tuple[Verb, ...]:
 
 
 def _complete(verb: Verb, by_call: Mapping[str, Operation]) -> Verb:
-    operation = by_call[verb.call]
+    operation = by_call[verb.operation.call]
     if verb.make_body is None:
         own = {parameter.name: parameter for parameter in verb.parameters}
         derived = {parameter.name: parameter for parameter in _parameters(operation, by_call)}

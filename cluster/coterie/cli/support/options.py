@@ -15,8 +15,9 @@ import click
 
 from coterie.api.schema.durations import MS_MAX, ms_of
 from coterie.cli.support.rendering import FORMATS
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, Request, parse_endpoints, value_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, parse_endpoints
 
 if TYPE_CHECKING:
     import ssl
@@ -124,9 +125,9 @@ def blocking_client(
     return BlockingClient(endpoints, timeout_ms=timeout_ms, tls=tls_context(), policy=policy)
 
 
-def cluster_state(client: BlockingClient) -> ClusterState:
+def cluster_state(client: BlockingClient) -> ClusterView:
     """Request the state of the cluster."""
-    return value_of(client.call(Request("GET", "/v1/cluster")), ClusterState)
+    return client.send(operations.get_cluster())
 
 
 def stacked(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:

@@ -6,6 +6,7 @@ A `Verb` declares the operation, its parameters and the output. The code here ru
 from __future__ import annotations
 
 import base64
+import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 import click
 from msgspec.structs import replace
@@ -31,7 +32,8 @@ from coterie.cli.support.options import (
     format_option,
     timeout_option,
 )
-from coterie.client.rpc.retry import Request, new_key
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Operation, Request, new_key
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -74,7 +76,6 @@ class Verb:
     """A subcommand that sends requests to one operation of the API.
 
     Attributes:
-        call: method and path of the operation.
         columns: of the table of items; without columns, all fields of each item are shown.
         items: field of the response that contains the items; None: the response is the only item.
         id_field: field of each item that `-o name` prints.
@@ -86,7 +87,6 @@ class Verb:
         prepare: completes the values of the parameters, for example from standard input.
         make_body: returns the request body if it differs from the parameters.
         run: sends the requests, and returns the response to show.
-        is_query: the operation changes nothing, although its method is not GET.
         is_repeatable: the operation can be repeated without an Idempotency-Key.
         has_pages: request all pages of the response.
         examples: shell commands that succeed in this order.
@@ -94,7 +94,7 @@ class Verb:
     """
 
     name: str
-    call: str
+    operation: Operation[Any]
     summary: str = ""
     parameters: tuple[CliParameter, ...] = ()
     columns: tuple[str, ...] = ()
@@ -108,7 +108,6 @@ class Verb:
     prepare: Callable[[FieldValues], FieldValues] | None = None
     make_body: Callable[[FieldValues], FieldValues] | None = None
     run: Callable[[BlockingClient, Request], FieldValues] | None = None
-    is_query: bool = False
     is_repeatable: bool = False
     has_pages: bool = False
     examples: tuple[str, ...] = ()
@@ -117,7 +116,7 @@ class Verb:
     @property
     def is_read(self) -> bool:
         """Whether the operation changes nothing."""
-        return self.method == "GET" or self.is_query
+        return self.operation.kind == "read"
 
     def is_success(self, response: FieldValues) -> bool:
         """Return whether a response means exit code 0."""
@@ -126,16 +125,6 @@ class Verb:
         return (
             self.success(response) if callable(self.success) else bool(response.get(self.success))
         )
-
-    @property
-    def method(self) -> str:
-        """HTTP method."""
-        return self.call.partition(" ")[0]
-
-    @property
-    def path(self) -> str:
-        """Path, with names in braces."""
-        return self.call.partition(" ")[2]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,7 +160,7 @@ def option(name: str, text: str, **more: Any) -> CliParameter:
 
 
 OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)"
-SESSIONS = NameSource("/v1/sessions", "sessions", "session")
+SESSIONS = NameSource(operations.list_sessions.path, "sessions", "session")
 SESSION = option(
     "session",
     'Your session, from "coterie sessions open".  [COTERIE_SESSION]',
@@ -353,11 +342,12 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
     query = places["query"]
     if is_stale:
         query["consistency"] = "stale"
-    path = verb.path.format_map({k: quote(str(v), safe="") for k, v in places["path"].items()})
+    operation = verb.operation
+    names = [places["path"][name] for name in re.findall(r"{(\w+)}", operation.path)]
     return Request(
-        verb.method,
-        path + (f"?{urlencode(query, doseq=True)}" if query else ""),
-        body if verb.method in {"POST", "PUT"} else None,
+        operation.method,
+        operation.target(*names, **query),
+        body if operation.method in {"POST", "PUT"} else None,
         key=None if verb.is_read or verb.is_repeatable else key or new_key(),
         wait_ms=values.get("wait") or 0,
         is_repeatable=verb.is_read or verb.is_repeatable,
@@ -371,8 +361,6 @@ def _api_value(parameter: CliParameter, value: Any) -> Any:
         return payload(value)
     if parameter.kind == "time":
         return f"{value}ms"
-    if parameter.place == "query" and isinstance(value, bool):
-        return "true"
     return list(value) if isinstance(value, tuple) else value
 
 

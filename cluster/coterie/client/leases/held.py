@@ -1,7 +1,9 @@
 """What all held objects have in common: a state, a fencing token, and the end of a lost one.
 
-`Held` is the base of locks, turns, jobs and tasks. `Acquirable` adds acquire and release, for any number of
-tasks and threads that share one object:
+`Held` is the base of locks, turns, jobs and tasks. Its public members are for programs; the rest of the
+client uses `HeldObjects` and the functions of this module.
+
+`Acquirable` adds acquire and release, for any number of tasks and threads that share one object:
 
     printers = session.semaphore("printers")
 
@@ -20,24 +22,21 @@ import contextlib
 import copy
 import weakref
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal, Self, TypeAlias
+from typing import Any, ClassVar, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
 
 from coterie.api.schema.durations import Length
 from coterie.client.leases.lease import Lease, LeaseState
-from coterie.client.leases.renewer import (
-    LOG,
-    CancelScope,
-    LeaseRenewer,
-    OnState,
-    call_safely,
-    caller,
-)
+from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, call_safely, caller
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.responses import RevokedGrant
 from coterie.errors import CoterieError, LockLost
 
 State: TypeAlias = Literal["free"] | LeaseState
 """The state of a lease, or `free`: not acquired, or released."""
+
+A = TypeVar("A", bound="Acquirable")
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -45,27 +44,17 @@ class Grant(msgspec.Struct, frozen=True):
 
     Attributes:
         token: its fencing token; the newest one if there are several.
-        body: the whole response.
+        details: what its class needs besides the token, such as the name of a ticket.
     """
 
     token: int
-    body: dict[str, Any]
+    details: Any = None
 
 
-class Revocation(msgspec.Struct, frozen=True):
-    """A grant or a session that was revoked. With `force`, the cluster has already taken it."""
-
-    kind: str
-    name: str
-    token: int
-    reason: str | None = None
-    part: str = ""
-    force: bool = False
-
-    def describe(self, subject: str) -> str:
-        """Return the reason for the loss."""
-        how = " by force" if self.force else ""
-        return f"{subject} was revoked{how}" + (f" ({self.reason})" if self.reason else "")
+def describe(revoked: RevokedGrant, subject: str) -> str:
+    """Return the reason for the loss of a revoked grant or session."""
+    how = " by force" if revoked.force else ""
+    return f"{subject} was revoked{how}" + (f" ({revoked.reason})" if revoked.reason else "")
 
 
 class Held:
@@ -141,7 +130,7 @@ class Held:
         """
         self._current_grant()
 
-    # For the client.
+    # For subclasses, and the rest of this module.
 
     def _own(self) -> Self:
         """Return the object that has the caller's grant."""
@@ -178,13 +167,6 @@ class Held:
             raise own._loss()
         return grant
 
-    def _interrupt(self, reason: str) -> None:
-        """Let `demand` and `token` raise `LockLost` in a thread that should end.
-
-        It is still held, and has to be released.
-        """
-        self._why_interrupted = reason
-
     def _loss(self) -> LockLost:
         """Return an error with the reason for the loss."""
         grant = self._grant
@@ -215,13 +197,13 @@ class Held:
         if self._scope is not None:
             self._scope.cancel(self._loss(), may_wait=self._is_revoked)
 
-    def _revoke(self, revoked: Mapping[int, Revocation]) -> None:
+    def _revoke(self, revoked: Mapping[int, RevokedGrant]) -> None:
         """Mark it as lost if one of its tokens is among these."""
         tokens = () if self._grant is None else sorted(self._tokens(self._grant) & revoked.keys())
         if found := [revoked[token] for token in tokens]:
             was_taken = self._why_lost is not None and not self._is_revoked
             self._is_revoked = not was_taken and not any(each.force for each in found)
-            self._lose(found[0].describe("it"))
+            self._lose(describe(found[0], "it"))
 
     def _forget(self) -> None:
         """Set the state to `free` after a loss."""
@@ -329,7 +311,7 @@ class Acquirable(Held):
         await self._own()._release()
 
     async def __aenter__(self) -> Self:
-        own = self._with_token(await self.acquire())
+        own = with_token(self, await self.acquire())
         assert own is not None
         own._enter_scope()
         return own
@@ -338,28 +320,6 @@ class Acquirable(Held):
         own = self._last([each for each in self._all() if each._scope is not None])
         own._exit_scope(error)
         await own._leave(error)
-
-    # For the sync client, whose `with` blocks may end in another thread.
-
-    def _with_token(self, token: int | None) -> Self | None:
-        """Return the object or copy that has the grant with this token; None: the caller's grant."""
-        if token is None:
-            return self._own()
-        for each in self._all():
-            if each._grant is not None and each._grant.token == token:
-                return each
-        return None
-
-    async def _release_token(self, token: int) -> None:
-        """Release the grant with this token, unless it was released or lost."""
-        if (own := self._with_token(token)) is not None:
-            with contextlib.suppress(CoterieError):
-                await own._release()
-
-    async def _leave_token(self, token: int | None, error: BaseException | None) -> None:
-        """Release the grant of a `with` block that has ended with this error, unless it was released."""
-        if (own := self._with_token(token)) is not None:
-            await own._leave(error)
 
     async def _leave(self, error: BaseException | None) -> None:
         if self._grant is None:
@@ -414,3 +374,126 @@ class Acquirable(Held):
     @property
     def _is_used(self) -> bool:
         return self._is_acquiring or self._grant is not None or self._scope is not None
+
+
+class Attempt(Held):
+    """An attempt at a job or a task. `async with` finishes it, or releases it with an error.
+
+    Attributes:
+        attempt: number of this attempt, starting at 1.
+        failures: number of earlier attempts that failed.
+    """
+
+    attempt: int
+    failures: int
+
+    async def __aenter__(self) -> Self:
+        self.demand()
+        self._enter_scope()
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._exit_scope(error)
+        if self._grant is None:
+            return
+        if error is None:
+            await self.done()
+            return
+        try:
+            # A cancelled attempt has not failed.
+            await self.release(error=error if isinstance(error, Exception) else None)
+        except CoterieError:
+            # The error of the block is more important. The cluster releases it later.
+            return
+
+    async def done(self) -> None:
+        """Finish it."""
+        raise NotImplementedError
+
+    async def release(self, *, delay: Length = 0, error: BaseException | None = None) -> None:
+        """Release it for another attempt.
+
+        Args:
+            delay: time until the next attempt.
+            error: the error if the attempt has failed. It is counted and shown.
+        """
+        raise NotImplementedError
+
+
+class HeldObjects:
+    """The objects that one session holds, as long as the program refers to them."""
+
+    def __init__(self) -> None:
+        self._objects: weakref.WeakSet[Held] = weakref.WeakSet()
+
+    def add(self, held: Held) -> None:
+        """Add an object that has a grant."""
+        self._objects.add(held)
+
+    def grants(self) -> list[tuple[Held, Grant]]:
+        """Return the objects that have a grant now, each with its grant."""
+        return [(each, grant) for each in self._objects if (grant := each._grant)]
+
+    def has_any(self, tokens: set[int]) -> bool:
+        """Return whether an object has one of these tokens."""
+        return any(tokens & each._tokens(grant) for each, grant in self.grants())
+
+    def are_used_by_others(self, user: object) -> bool:
+        """Return whether a task or thread other than this one may still work under an object."""
+        return any(each._is_used_by_others(user) for each in self._objects)
+
+    def revoke(self, revoked: Mapping[int, RevokedGrant]) -> None:
+        """Mark the objects with these tokens as lost."""
+        for each in list(self._objects):
+            each._revoke(revoked)
+
+    def compare(self, earlier: list[tuple[Held, Grant]], units: Mapping[int, int]) -> bool:
+        """Mark grants as lost that the cluster does not have; return whether all objects were compared.
+
+        Args:
+            earlier: `grants` before the request. Its response may not contain later ones.
+            units: units by token of everything the session holds; 0 for objects without units.
+        """
+        for each, grant in earlier:
+            each._compare(grant, units)
+        compared = {grant.token for _, grant in earlier}
+        return all(grant.token in compared for _, grant in self.grants())
+
+
+def interrupt(held: Held, reason: str) -> None:
+    """Let `demand` and `token` raise `LockLost` in a thread that should end.
+
+    The object is still held, and has to be released.
+    """
+    held._why_interrupted = reason
+
+
+# For the sync client, whose `with` blocks may end in another thread.
+
+
+def with_token(shared: A, token: int | None) -> A | None:
+    """Return the object or copy that has the grant with this token; None: the caller's grant."""
+    if token is None:
+        return shared._own()
+    for each in shared._all():
+        if each._grant is not None and each._grant.token == token:
+            return each
+    return None
+
+
+async def release_token(shared: Acquirable, token: int) -> None:
+    """Release the grant with this token, unless it was released or lost."""
+    if (own := with_token(shared, token)) is not None:
+        with contextlib.suppress(CoterieError):
+            await own._release()
+
+
+async def leave_token(shared: Acquirable, token: int | None, error: BaseException | None) -> None:
+    """Release the grant of a `with` block that has ended with this error, unless it was released."""
+    if (own := with_token(shared, token)) is not None:
+        await own._leave(error)
+
+
+def loss_of(held: Held) -> LockLost:
+    """Return an error with the reason for the loss."""
+    return held._loss()

@@ -8,26 +8,32 @@ cluster writes one command to its log.
 from __future__ import annotations
 
 import asyncio
+import os
 import weakref
-from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
 import msgspec
 
 from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.refusals import Revoked, SessionExpired
-from coterie.client.responses import RenewedSession
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.responses import SessionRenewed, SessionsRenewed
 from coterie.client.rpc.retry import Policy
 from coterie.errors import Indefinite, Refused
 
 # Limit of one request.
 SESSIONS_MAX = 1_000
 
+
+class RenewedSession(SessionRenewed, frozen=True, kw_only=True):
+    """A renewed session. `sent_ms` is the client's time when the renewal was sent."""
+
+    sent_ms: int = 0
+
+
 Renewals: TypeAlias = dict[str, RenewedSession | Refused]
 """The result for each session."""
-
-SendKeepalives: TypeAlias = Callable[[list[str], int, Policy], Awaitable[Renewals]]
-"""Renews sessions within so many milliseconds."""
 
 
 class _Waiter(msgspec.Struct, frozen=True, eq=False):
@@ -39,20 +45,19 @@ class _Waiter(msgspec.Struct, frozen=True, eq=False):
 
 
 class KeepaliveBatcher:
-    """Collects the renewals of one client. Use it in one event loop.
+    """Collects the renewals of one client. Use it in one event loop."""
 
-    Args:
-        send: a method of the client; only a weak reference is kept.
-    """
-
-    def __init__(self, send: SendKeepalives) -> None:
-        self._send_keepalives = weakref.WeakMethod(send)
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._pid = os.getpid()
         self._renewers: weakref.WeakSet[LeaseRenewer] = weakref.WeakSet()
         self._waiters: list[_Waiter] = []
-        self._sending: set[asyncio.Task[None]] = set()
 
     def add(self, renewer: LeaseRenewer) -> None:
         """Renew this session together with others from now on."""
+        if self._pid != os.getpid():
+            # In a fork, the earlier sessions belong to the parent process.
+            self._pid, self._renewers, self._waiters = os.getpid(), weakref.WeakSet(), []
         self._renewers.add(renewer)
 
     async def renew(self, session: str, *, within_ms: int) -> RenewedSession:
@@ -65,24 +70,14 @@ class KeepaliveBatcher:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
                 `revoked`: it must release a grant first.
         """
-        loop = asyncio.get_running_loop()
-        waiter = _Waiter(session, within_ms, loop.create_future())
+        waiter = _Waiter(session, within_ms, asyncio.get_running_loop().create_future())
         self._waiters.append(waiter)
         if len(self._waiters) == 1:
             for renewer in list(self._renewers):
                 if renewer.is_due_within(within_ms // 2):
                     renewer.renew_early()
-            sending = loop.create_task(self._send())
-            self._sending.add(sending)
-            sending.add_done_callback(self._sending.discard)
+            self._connection.until_closed(self._send())
         return await waiter.result
-
-    def close(self) -> list[asyncio.Task[None]]:
-        """Cancel the requests in progress, and return their tasks."""
-        sending = list(self._sending)
-        for task in sending:
-            task.cancel()
-        return sending
 
     async def _send(self) -> None:
         # The other sessions call `renew` in their own tasks, which start after this one was created.
@@ -96,15 +91,15 @@ class KeepaliveBatcher:
         )
 
     async def _send_some(self, waiters: list[_Waiter]) -> None:
-        send = self._send_keepalives()
         waiters = [waiter for waiter in waiters if not waiter.result.done()]
-        if send is None or not waiters:
+        if not waiters:
             return
         within_ms = min(waiter.within_ms for waiter in waiters)
         attempt_ms = max(50, within_ms // 2)
+        sessions = [waiter.session for waiter in waiters]
         policy = Policy(attempt_ms=attempt_ms, connect_ms=attempt_ms)
         try:
-            renewed = await send([waiter.session for waiter in waiters], within_ms, policy)
+            renewed = await renew_sessions(self._connection, sessions, within_ms, policy)
         except asyncio.CancelledError:
             for waiter in waiters:
                 waiter.result.cancel()
@@ -123,34 +118,47 @@ class KeepaliveBatcher:
                 waiter.result.set_result(result)
 
 
-def renewed_in(body: dict[str, object], sessions: list[str], sent_ms: int) -> Renewals:
-    """Return the result that a response reports for each session.
+async def renew_session(
+    connection: Connection,
+    session: str,
+    timeout_ms: int | None = None,
+    policy: Policy | None = None,
+) -> RenewedSession:
+    """Renew one session; see `Client.keepalive`."""
+    request = operations.renew_session(session)
+    response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
+    renewed = msgspec.structs.asdict(request.decode(response))
+    return RenewedSession(**renewed, sent_ms=response.last_sent_ms)
+
+
+async def renew_sessions(
+    connection: Connection, sessions: list[str], timeout_ms: int, policy: Policy | None = None
+) -> Renewals:
+    """Renew sessions, and return the result for each.
 
     Raises:
         Indefinite: the response does not contain the result for each session.
     """
-    try:
-        results = msgspec.convert(body, _Renewed)
-    except msgspec.ValidationError as error:
-        raise Indefinite(f"invalid response to a renewal: {error}", code="bad_answer") from error
+    if len(sessions) == 1:
+        [session] = sessions
+        return {session: await renew_session(connection, session, timeout_ms, policy)}
+    request = operations.renew_sessions(sessions=sessions)
+    response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
+    results = request.decode(response)
     if not set(sessions) <= results.alive.keys() | set(results.expired):
         raise Indefinite("the response does not contain each session", code="bad_answer")
-    return {session: results.of(session, sent_ms) for session in sessions}
+    return {session: _result_of(session, results, response.last_sent_ms) for session in sessions}
 
 
-class _Renewed(msgspec.Struct, frozen=True):
-    alive: dict[str, int]
-    expired: list[str]
-    holds_revisions: dict[str, int] = {}
-    revoked: frozenset[str] = frozenset()
-
-    def of(self, session: str, sent_ms: int) -> RenewedSession | Refused:
-        if session in self.alive:
-            revision = self.holds_revisions.get(session, 0)
-            return RenewedSession(session, self.alive[session], sent_ms, revision)
-        if session in self.revoked:
-            reason: dict[str, object] = {"session": session, "grants": []}
-            return Revoked(f"session {session} has a revoked grant", status=409, reason=reason)
-        return SessionExpired(
-            f"session {session} has expired", status=410, reason={"session": session}
+def _result_of(session: str, results: SessionsRenewed, sent_ms: int) -> RenewedSession | Refused:
+    if session in results.alive:
+        return RenewedSession(
+            session=session,
+            expires_in_ms=results.alive[session],
+            holds_revision=results.holds_revisions.get(session, 0),
+            sent_ms=sent_ms,
         )
+    if session in results.revoked:
+        reason: dict[str, object] = {"session": session, "grants": []}
+        return Revoked(f"session {session} has a revoked grant", status=409, reason=reason)
+    return SessionExpired(f"session {session} has expired", status=410, reason={"session": session})

@@ -9,7 +9,6 @@ object that represents it was garbage-collected, and in a forked process.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import threading
 import weakref
@@ -20,10 +19,9 @@ from typing import Any, Self, TypeAlias
 
 from coterie.api.schema.durations import roughly
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
+from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, LockLost, Refused
-
-LOG = logging.getLogger("coterie")
 
 # The longest time between two checks: the loop's timers stand still while the machine is suspended, and
 # Python does not report the end of a thread.
@@ -265,6 +263,12 @@ class LeaseRenewer:
         """End the lease before its time."""
         self.lease.lose(reason)
         self.check()
+
+    def on_cluster_replaced(self, why: str) -> None:
+        """End the lease, because its cluster does not exist any more."""
+        if not self.is_stopped:
+            self.was_refused = True
+            self.lose(why)
 
     def listen(self, key: object, listener: OnState) -> None:
         """Call a listener on every change, after those that were added before it."""

@@ -9,26 +9,30 @@ import threading
 import weakref
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Literal, Self
+from typing import Any, Literal
 
 import msgspec
 
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.leases.held import Held, Revocation, State
+from coterie.client.leases.held import Held, HeldObjects, State, describe
+from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, Owner, caller
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
-from coterie.client.responses import OpenedSession
+from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.rpc.retry import Request, Response, is_refused, path_of, value_of
-from coterie.errors import CoterieError, LockLost
+from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
+from coterie.client.rpc.retry import ClientClosed, is_refused
+from coterie.errors import CoterieError
 
 # Refusals that mean that the session has ended.
 SESSION_ENDED = frozenset({"session_expired", "session_not_found"})
 # Time limit for closing a session, and for one whose renewals have failed.
 CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
+# Pause between attempts to close a session that was lost in an outage.
+CLOSE_PAUSE_S = 1.0
 # After the push of a grant, its response has this time to arrive on another connection.
 RESPONSE_LAG_S = 0.3
 # How often the close after a revocation checks whether the other users have stopped.
@@ -84,12 +88,43 @@ class LocalLock:
         self._lock.release()
 
 
-class BaseSession:
-    """The part of `Session` that locks and other held objects use."""
+class OpenedSession(SessionOpened, frozen=True, kw_only=True):
+    """A new session. `sent_ms` is the client's time when the first request to open it was sent."""
+
+    sent_ms: int = 0
+
+
+async def open_session(
+    connection: Connection,
+    ttl_ms: int,
+    name: str | None = None,
+    meta: Mapping[str, object] | None = None,
+    timeout_ms: int | None = None,
+) -> OpenedSession:
+    """Open a session without renewing it."""
+    request = operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta)
+    response = await connection.call(request, timeout_ms=timeout_ms)
+    opened = msgspec.structs.asdict(request.decode(response))
+    return OpenedSession(**opened, sent_ms=response.first_sent_ms)
+
+
+class SessionLease:
+    """The lease of a session, and the grants that depend on it. Programs use it through `Session`.
+
+    The lease is lost when this object is garbage-collected. `Session` and the held objects refer to it.
+
+    Attributes:
+        id, token: of the session; empty and 0 until it is open.
+        offers: issued tickets by name. The program does not have to keep the objects.
+        acquiring: names of requested locks and so on, by the Idempotency-Key of the request.
+        revoked: revocations since the last renewal, by token. The response with such a grant may still be on
+            its way.
+    """
 
     def __init__(
         self,
-        client: BaseClient,
+        connection: Connection,
+        keepalives: KeepaliveBatcher,
         *,
         ttl: Length = "10s",
         name: str | None = None,
@@ -98,7 +133,8 @@ class BaseSession:
         on_state: OnState | None = None,
         resume: str | None = None,
     ):
-        self.client = client
+        self.connection = connection
+        self._keepalives = keepalives
         self.ttl_ms: int = ms_of(ttl, "ttl")
         self._name = name
         self._meta = meta
@@ -106,76 +142,39 @@ class BaseSession:
         self._on_state = on_state
         self._resume = resume
         # What the resumed session holds, until it is acquired again.
-        self._resumed: list[dict[str, Any]] = []
+        self._resumed: list[SessionHold] = []
         self._pid = os.getpid()
-        self._id = ""
-        self._token = 0
+        self.id = ""
+        self.token = 0
         self._own_renewer: LeaseRenewer | None = None
         self._is_opening = False
-        self._scope: CancelScope | None = None
         # Weak, because a session may use any number of names.
         self._local_locks: weakref.WeakValueDictionary[str, LocalLock] = (
             weakref.WeakValueDictionary()
         )
-        self._held: weakref.WeakSet[Held] = weakref.WeakSet()
-        # Issued tickets by name. The program does not have to keep the objects.
-        self._offers: dict[str, Held] = {}
-        # Names of requested locks and so on, by the Idempotency-Key of the request.
-        self._acquiring: dict[str, str] = {}
+        self.held = HeldObjects()
+        self.offers: dict[str, Held] = {}
+        self.acquiring: dict[str, str] = {}
         self._holds_revision = 0
-        # Since the last renewal, by token. The response with such a grant may still be on its way.
-        self._revoked: dict[int, Revocation] = {}
+        self.revoked: dict[int, RevokedGrant] = {}
         # A revocation may end the owner's block, and so close the session, while other tasks work.
         self._closes_last = False
         self._background: set[asyncio.Task[Any]] = set()
 
-    async def __aenter__(self) -> Self:
-        await self.open()
-        scope = CancelScope(self._renewer)
-        try:
-            scope.enter()
-        except LockLost:
-            # The response took longer than the TTL.
-            await self.close()
-            raise
-        self._scope = scope
-        return self
-
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        assert self._scope is not None
-        try:
-            self._scope.exit(error)
-        finally:
-            self._scope = None
-            await self.close()
-
-    async def open(self, *, owner: asyncio.Task[Any] | threading.Thread | None = None) -> Self:
-        """Open the session, and renew it until it is closed or its owner ends.
-
-        Args:
-            owner: the owner, unless the session was created with one; by default, the current task.
-
-        Raises:
-            CoterieError: the session could not be opened. If the error is indefinite, a session may
-                exist until the end of its TTL.
-
-        Examples:
-            >>> session = await client.session(ttl="30s").open()
-            >>> session.state
-            'held'
-        """
+    async def open(self, owner: asyncio.Task[Any] | threading.Thread | None) -> None:
+        """Open the session, and renew it until it is closed or its owner ends; see `Session.open`."""
         if self._own_renewer is not None or self._is_opening:
             raise RuntimeError("the session is already open; create another one")
         self._is_opening = True
-        opening = self.client._in_background(self._open())
+        opening = self.connection.in_background(self._open())
         try:
             opened = await asyncio.shield(opening)
         except asyncio.CancelledError:
-            self.client._in_background(self._close_unused(opening))
+            self.connection.in_background(self._close_unused(opening))
             raise
         finally:
             self._is_opening = False
-        self._id, self._token, self.ttl_ms = opened.session, opened.token, opened.ttl_ms
+        self.id, self.token, self.ttl_ms = opened.session, opened.token, opened.ttl_ms
         if self._owner == "process":
             runner: asyncio.Task[Any] | threading.Thread | None = None
         else:
@@ -188,31 +187,19 @@ class BaseSession:
             name=opened.session,
             token=opened.token,
             owner=Owner(runner, self),
-            clock=self.client.clock,
+            clock=self.connection.clock,
             renew=_renewing(self),
             lost_codes=SESSION_ENDED,
             on_state=self._on_state,
         )
-        self.client._lose_with_cluster(self._own_renewer)
-        self.client._subscribe(self._id, self)
-        self.client._keepalive_batcher().add(self._own_renewer)
+        self.connection.lose_with_cluster(self._own_renewer)
+        self.connection.subscribe(self.id, self)
+        self._keepalives.add(self._own_renewer)
         self._own_renewer.start()
-        self.client._close_at_end(self)
-        return self
+        self.connection.close_at_end(self)
 
     async def close(self) -> None:
-        """Close the session. The cluster releases everything it holds immediately.
-
-        If the cluster cannot be reached, that happens at the end of the TTL. Can be called again, and
-        from any task. Tasks that hold something or wait under this session are cancelled.
-        After a revocation, it first waits up to 3 s for them to stop; if they do not, the session ends
-        with its TTL.
-
-        Examples:
-            >>> await session.close()
-            >>> session.state
-            'free'
-        """
+        """Close the session; see `Session.close`."""
         renewer = self._own_renewer
         if renewer is None or renewer.is_stopped or self._pid != os.getpid():
             # In a fork, the session still belongs to the parent process.
@@ -227,7 +214,7 @@ class BaseSession:
             task.cancel()
         # Continues if the caller is cancelled: other clients wait for what the session holds. `wait`
         # does not cancel the caller if the client cancels the task.
-        closing = self.client._in_background(
+        closing = self.connection.in_background(
             self._close(None if was_refused else limit_ms, caller())
         )
         await asyncio.wait({closing})
@@ -236,26 +223,26 @@ class BaseSession:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
                 try:
-                    renewed = await self.client.keepalive(self._resume)
+                    renewed = await renew_session(self.connection, self._resume)
                 except Revoked:
                     # Otherwise the new session would wait for the grants of the old one.
-                    await self.client.close_session(self._resume)
+                    await self._send_close(self._resume)
                     raise
-                found = (await self._read(self._resume)).body
-                self._resumed = found["holds"]
+                found = await self.read(self._resume)
+                self._resumed = found.holds
                 return OpenedSession(
-                    self._resume,
-                    found["ttl_ms"],
-                    renewed.expires_in_ms,
-                    found["token"],
-                    renewed.sent_ms,
+                    session=self._resume,
+                    ttl_ms=found.ttl_ms,
+                    token=found.token,
+                    expires_in_ms=renewed.expires_in_ms,
+                    sent_ms=renewed.sent_ms,
                 )
-        return await self.client.open_session(ttl_ms=self.ttl_ms, name=self._name, meta=self._meta)
+        return await open_session(self.connection, self.ttl_ms, self._name, self._meta)
 
     async def _close_unused(self, opening: asyncio.Task[OpenedSession]) -> None:
         """Close a session whose opening was cancelled."""
         with contextlib.suppress(CoterieError):
-            await self.client.close_session((await opening).session)
+            await self._send_close((await opening).session)
 
     async def _close(self, limit_ms: int | None, closer: object) -> None:
         await asyncio.gather(*self._background, return_exceptions=True)
@@ -265,39 +252,43 @@ class BaseSession:
             # The session ends with its TTL.
             return
         try:
-            await self.client.close_session(self._id, timeout_ms=limit_ms)
+            await self._send_close(self.id, limit_ms)
         except CoterieError as error:
             if not is_refused(error):
-                self.client._close_session_later(self._id)
+                self.connection.until_closed(self._close_late(self.connection.replacements))
         except RuntimeError:
             # The client is closed, or the program is ending and cannot start a thread to resolve a name.
             # The session ends with its TTL.
             return
+
+    async def _close_late(self, replacements: int) -> None:
+        """Close the session as soon as a node responds, unless the cluster is replaced.
+
+        After an outage, other clients then do not have to wait for the end of its TTL.
+        """
+        while self.connection.replacements == replacements:
+            try:
+                await self._send_close(self.id)
+                return
+            except ClientClosed:
+                return
+            except CoterieError as error:
+                if is_refused(error):
+                    return
+            await asyncio.sleep(CLOSE_PAUSE_S)
+
+    async def _send_close(self, session: str, timeout_ms: int | None = None) -> None:
+        await self.connection.call(operations.close_session(session), timeout_ms=timeout_ms)
 
     async def _others_stop(self, closer: object, within_ms: int) -> bool:
         """Return whether all other tasks and threads stop using the session's grants in time."""
         # By the time of the event loop: in tests, the client's clock may stand still.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_ms / 1_000):
-                while any(each._is_used_by_others(closer) for each in self._held):  # noqa: ASYNC110 - also threads
+                while self.held.are_used_by_others(closer):  # noqa: ASYNC110 - also threads
                     await asyncio.sleep(STOP_CHECK_S)
                 return True
         return False
-
-    @property
-    def id(self) -> str:
-        """The id of the session in the cluster."""
-        return self._id
-
-    @property
-    def token(self) -> int:
-        """The fencing token of the session.
-
-        Raises:
-            LockLost: the session is lost.
-        """
-        self._renewer.demand()
-        return self._token
 
     @property
     def state(self) -> State:
@@ -311,179 +302,153 @@ class BaseSession:
         """Time until the session is lost without a renewal."""
         return 0 if self._own_renewer is None else self._own_renewer.left_ms
 
-    def demand(self) -> None:
-        """Return if the session is not lost.
-
-        Raises:
-            LockLost: the session is lost, with everything it held.
-
-        Examples:
-            >>> for row in range(1000):
-            ...     session.demand()  # sends no request
-        """
-        self._renewer.demand()
-
     # For held objects.
 
     @property
-    def _renewer(self) -> LeaseRenewer:
+    def renewer(self) -> LeaseRenewer:
+        """The renewer of the open session."""
         if self._own_renewer is None:
             raise RuntimeError("the session is not open; use `async with` or `await open()`")
         return self._own_renewer
 
-    def _take_resumed(
+    def add_acquired(self, held: Held) -> None:
+        """Add an object whose request has waited for its grant."""
+        self.held.add(held)
+        # A comparison before the response arrived may have missed the end of the grant.
+        self._holds_revision = -1
+
+    def take_resumed(
         self, kind: str, name: str, is_wanted: Callable[[str], bool] = lambda _: True
-    ) -> dict[str, Any] | None:
+    ) -> SessionHold | None:
         """Return an object that the resumed session holds and that was not acquired again yet.
 
         Args:
             is_wanted: selects by the part of the object.
         """
         for found in self._resumed:
-            is_it = (found["kind"], found["name"]) == (kind, name)
-            if is_it and is_wanted(found.get("part", "")):
+            if (found.kind, found.name) == (kind, name) and is_wanted(found.part):
                 self._resumed.remove(found)
                 return found
         return None
 
-    def _local_lock(self, name: str) -> LocalLock:
+    def local_lock(self, name: str) -> LocalLock:
+        """Return the lock by which the tasks of this session take turns with a name."""
         return self._local_locks.setdefault(name, LocalLock())
 
-    def _in_background(self, task: asyncio.Task[Any]) -> None:
+    def cancel_at_close(self, task: asyncio.Task[Any]) -> None:
         """Cancel this task when the session is closed."""
         self._background.add(task)
         task.add_done_callback(self._background.discard)
 
-    async def _read(self, session: str, timeout_ms: int | None = None) -> Response:
+    async def read(self, session: str, timeout_ms: int | None = None) -> SessionView:
         """Return the view of a session with all pages. Its revision is that of the first page."""
-        path = path_of("sessions", session)
-        page = whole = await self.client.call(Request("GET", path), timeout_ms=timeout_ms)
-        while (after := value_of(page, _SessionView).next) is not None:
-            request = Request("GET", f"{path}?after={after}")
-            page = await self.client.call(request, timeout_ms=timeout_ms)
-            whole.body["holds"] += page.body["holds"]
-            whole.body["waits"] += page.body["waits"]
+        send = self.connection.send
+        page = whole = await send(operations.get_session(session), timeout_ms=timeout_ms)
+        while page.next is not None:
+            page = await send(
+                operations.get_session(session, after=page.next), timeout_ms=timeout_ms
+            )
+            whole.holds.extend(page.holds)
+            whole.waits.extend(page.waits)
         return whole
 
-    async def _compare(self, timeout_ms: int) -> None:
+    async def compare(self, timeout_ms: int) -> None:
         """Compare the held objects with the cluster. A renewal reports when this is necessary.
 
         Objects that were taken away are lost. If there is a grant whose response has not arrived, the
         request is sent again, and gets that grant.
         """
-        # The response may not contain grants made after the request was sent.
-        held = [(each, grant) for each in self._held if (grant := each._grant)]
-        acquiring = dict(self._acquiring)
+        earlier = self.held.grants()
+        acquiring = dict(self.acquiring)
         try:
-            response = await self._read(self._id, timeout_ms)
-            found = value_of(response, _SessionView)
+            found = await self.read(self.id, timeout_ms)
         except CoterieError:
             # The next renewal reports it again.
             return
         self._on_revoked(found.revoked)
-        units = {hold.token: hold.units for hold in found.holds}
-        for each, grant in held:
-            each._compare(grant, units)
+        is_complete = self.held.compare(earlier, {hold.token: hold.units for hold in found.holds})
         waits = Counter(wait.name for wait in found.waits)
         for name, count in Counter(acquiring.values()).items():
             if waits[name] < count:
                 for key in [key for key, wanted in acquiring.items() if wanted == name]:
-                    self.client._transport().repeat(key)
-        compared = {grant.token for _, grant in held}
-        if all(each._grant is None or each._grant.token in compared for each in self._held):
+                    self.connection.repeat(key)
+        if is_complete:
             self._holds_revision = found.holds_revision
 
-    def _on_revoked(self, revocations: Iterable[Revocation]) -> None:
+    def _on_revoked(self, revocations: Iterable[RevokedGrant]) -> None:
         """Stop the users of revoked grants. Each grant is released when its user has stopped."""
         revoked = {each.token: each for each in revocations}
-        renewer = self._renewer
+        renewer = self.renewer
         self._closes_last |= bool(revoked)
-        if (whole := revoked.get(self._token)) is not None and renewer.state != "lost":
+        if (whole := revoked.get(self.token)) is not None and renewer.state != "lost":
             renewer.is_revoked = True
-            renewer.lose(whole.describe(f"session {self._id}"))
+            renewer.lose(describe(whole, f"session {self.id}"))
         elif revoked:
-            self._revoked |= revoked
-            for each in list(self._held):
-                each._revoke(revoked)
+            self.revoked |= revoked
+            self.held.revoke(revoked)
 
-    def _on_refusal(self, error: Revoked, timeout_ms: int) -> None:
+    def on_refusal(self, error: Revoked, timeout_ms: int) -> None:
         """Handle a renewal that was refused because of a revocation."""
-        grants = msgspec.convert(error.grants, list[Revocation])
+        grants = msgspec.convert(error.grants, list[RevokedGrant])
         self._on_revoked(grants)
         # A renewal of several sessions does not list grants, and a grant's response may be stuck.
-        if not grants or self._acquiring:
-            self._compare_soon(timeout_ms)
+        if not grants or self.acquiring:
+            self.compare_soon(timeout_ms)
 
     def _on_revision(self, revision: int, timeout_ms: int) -> None:
         """Compare in the background if other clients have changed what the session holds."""
-        self._revoked.clear()
+        self.revoked.clear()
         if revision != self._holds_revision:
-            self._compare_soon(timeout_ms)
+            self.compare_soon(timeout_ms)
 
-    def _compare_soon(self, timeout_ms: int) -> None:
-        self._in_background(asyncio.get_running_loop().create_task(self._compare(timeout_ms)))
+    def compare_soon(self, timeout_ms: int) -> None:
+        """Run `compare` in the background."""
+        self.cancel_at_close(asyncio.get_running_loop().create_task(self.compare(timeout_ms)))
 
-    def _on_pushes(self, pushes: list[Push]) -> None:
+    def on_pushes(self, pushes: list[Push]) -> None:
         """React now to changes that the next renewal would report."""
-        renewer = self._renewer
+        renewer = self.renewer
         if not renewer.is_exclusive:
             return
         granted, taken, revoked = set(), set(), []
         for name, data in pushes:
             if name in {"expired", "closed"}:
                 renewer.was_refused = True
-                renewer.lose(f"session {self._id} {'has' if name == 'expired' else 'was'} {name}")
+                renewer.lose(f"session {self.id} {'has' if name == 'expired' else 'was'} {name}")
                 return
             if name == "expiring":
                 renewer.renew_early()
             elif name == "granted":
                 granted.add(data["name"])
             elif name == "revoked" and "force" in data:
-                revoked.append(msgspec.convert(data, Revocation))
+                revoked.append(msgspec.convert({"part": "", **data}, RevokedGrant))
             elif name in {"released", "revoked", "lost"}:
                 taken.add(data["token"])
         self._on_revoked(revoked)
-        if taken and any(each._grant and taken & each._tokens(each._grant) for each in self._held):
-            self._compare_soon(renewer.lease.interval_ms)
-        if keys := {key for key, name in self._acquiring.items() if name in granted}:
+        if taken and self.held.has_any(taken):
+            self.compare_soon(renewer.lease.interval_ms)
+        if keys := {key for key, name in self.acquiring.items() if name in granted}:
             renewer.loop.call_later(RESPONSE_LAG_S, self._expect_responses, keys)
 
     def _expect_responses(self, keys: set[str]) -> None:
         """Compare if a request still waits although the session has got a grant of its object."""
-        if keys & self._acquiring.keys() and self._renewer.state != "lost":
-            self._compare_soon(self._renewer.lease.interval_ms)
+        if keys & self.acquiring.keys() and self.renewer.state != "lost":
+            self.compare_soon(self.renewer.lease.interval_ms)
 
 
-class _Hold(msgspec.Struct, frozen=True):
-    token: int
-    units: int = 0
-
-
-class _Wait(msgspec.Struct, frozen=True):
-    name: str
-
-
-class _SessionView(msgspec.Struct, frozen=True):
-    holds: list[_Hold]
-    waits: list[_Wait]
-    holds_revision: int
-    next: str | None = None
-    revoked: list[Revocation] = []
-
-
-def _renewing(session: BaseSession) -> Callable[[int], Awaitable[Renewal]]:
+def _renewing(session: SessionLease) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that renews a session, with a weak reference to it.
 
     The session has to be garbage-collected when the program does not refer to it any more.
     """
-    batcher, name, reference = session.client._keepalive_batcher(), session.id, weakref.ref(session)
+    batcher, name, reference = session._keepalives, session.id, weakref.ref(session)
 
     async def renew(timeout_ms: int) -> Renewal:
         try:
             renewed = await batcher.renew(name, within_ms=timeout_ms)
         except Revoked as error:
             if (session := reference()) is not None:
-                session._on_refusal(error, timeout_ms)
+                session.on_refusal(error, timeout_ms)
             raise
         if (session := reference()) is not None:
             session._on_revision(renewed.holds_revision, timeout_ms)

@@ -1,7 +1,7 @@
 """Send single requests without an event loop, through `http.client`.
 
 This is for short programs such as the command line: importing aiohttp would take longer than the rest.
-`core.py` decides which node to ask, as for the asyncio client.
+`retry.py` decides which node to ask, as for the asyncio client.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from typing import cast
 from urllib.parse import urlsplit
 
 from coterie.api.schema.durations import roughly
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
     ANSWER_BYTES_MAX,
     Broken,
@@ -29,8 +31,6 @@ from coterie.client.rpc.retry import (
     Failed,
     Policy,
     RawResponse,
-    Request,
-    Response,
     Send,
     short_polls,
 )
@@ -63,6 +63,10 @@ class BlockingClient:
         self._policy = Policy() if policy is None else policy
         self._tls = tls
 
+    def send(self, request: ApiRequest[R]) -> R:
+        """Send the request of an operation as `call` does, and return its decoded response."""
+        return request.decode(self.call(request))
+
     def call(self, request: Request) -> Response:
         """Send a request, and repeat it after failures if that is safe.
 
@@ -85,7 +89,7 @@ class BlockingClient:
                 return cast("Response", end.value)
 
     def _call(self, request: Request, timeout_ms: int) -> Response:
-        """Send a request to the known cluster, as `BaseClient.call` does."""
+        """Send a request to the known cluster, as `Connection.call` does."""
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:
@@ -118,7 +122,7 @@ class BlockingClient:
         ):
             # Skip nodes that do not respond, before a request that is sent to one node only.
             with contextlib.suppress(CoterieError):
-                self._call(Request("GET", "/livez"), self._policy.connect_ms)
+                self._call(operations.get_liveness(), self._policy.connect_ms)
         self._endpoints.cluster.check(request, replacements)
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms
@@ -209,7 +213,7 @@ def _left_s(until_ms: int) -> float:
 
 
 def _reason(error: Exception) -> str:
-    """Return the reason for an error, in the same words as `base_client.py`."""
+    """Return the reason for an error, in the same words as `transport.py`."""
     if isinstance(error, http.client.RemoteDisconnected):
         return "Server disconnected"
     if isinstance(error, http.client.BadStatusLine):

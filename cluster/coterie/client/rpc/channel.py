@@ -12,20 +12,21 @@ import math
 import os
 import re
 import ssl
+from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 from urllib.parse import urlsplit
 
 import msgspec
 
 from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEXT_LENGTH_MAX
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.retry import ANSWER_BYTES_MAX, CLUSTER, Broken, Request
+from coterie.client.rpc.exchange import Exchange
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import ANSWER_BYTES_MAX, CLUSTER, Broken
 from coterie.net import websocket
 from coterie.net.keepalive import keep_alive
-
-if TYPE_CHECKING:
-    from coterie.client.rpc.transport import Exchange, Transport
 
 # Larger requests use HTTP, so that they do not delay keepalives.
 ITEM_BYTES_MAX: Final = TEXT_LENGTH_MAX
@@ -52,6 +53,22 @@ class _Item(msgspec.Struct, array_like=True, gc=False):
     headers: dict[str, str] | None = None
 
 
+class ChannelCallbacks(NamedTuple):
+    """The functions by which a channel reports to its owner.
+
+    Attributes:
+        on_unsupported: called with the endpoint if the channel has never worked.
+        on_unsent: called with an attempt that the node has certainly not started.
+        on_pushes: called with the pushes of one message.
+        on_draining: called with the endpoint when the node shuts down.
+    """
+
+    on_unsupported: Callable[[str], None]
+    on_unsent: Callable[[Exchange], None]
+    on_pushes: Callable[[list[Push]], None]
+    on_draining: Callable[[str], None]
+
+
 class Channel(asyncio.Protocol):
     """A channel. It accepts requests before it is open, and passes those that it cannot send to HTTP.
 
@@ -63,13 +80,22 @@ class Channel(asyncio.Protocol):
     """
 
     def __init__(
-        self, transport: Transport, endpoint: str, cluster_id: str | None, open_s: float
+        self,
+        endpoint: str,
+        cluster_id: str | None,
+        open_s: float,
+        callbacks: ChannelCallbacks,
+        *,
+        tls: ssl.SSLContext | None,
+        token: str | Path | None,
     ) -> None:
         self.endpoint = endpoint
         self.cluster_id = cluster_id
         self.heard_at = 0.0
-        self._transport = transport
-        self._loop = loop = transport.loop
+        self._callbacks = callbacks
+        self._tls = tls
+        self._token = token
+        self._loop = loop = asyncio.get_running_loop()
         self._stream: asyncio.Transport | None = None
         self._key = base64.b64encode(os.urandom(16))
         self._authorization: dict[str, str] = {}
@@ -94,7 +120,7 @@ class Channel(asyncio.Protocol):
         if now > self._confirm_by:
             self._confirm_by = math.inf
             if not self.heard_at:
-                self._transport.use_http(self.endpoint)
+                self._callbacks.on_unsupported(self.endpoint)
             self.retire()
         elif not self._exchanges and now > self._used_at + IDLE_S:
             self.retire()
@@ -111,7 +137,7 @@ class Channel(asyncio.Protocol):
         item = _encode((id, f"{sent.method} {sent.path}", body, request.key, headers))
         if len(item) > ITEM_BYTES_MAX:
             return False
-        exchange.channel, exchange.id = self, id
+        exchange.withdraw, exchange.id = self.cancel, id
         self._exchanges[id] = exchange
         if not self._unsent:
             self._loop.call_soon(self._flush)
@@ -169,12 +195,12 @@ class Channel(asyncio.Protocol):
     async def _connect(self) -> None:
         try:
             url = urlsplit(self.endpoint)
-            self._authorization = authorization(self._transport.token)
+            self._authorization = authorization(self._token)
             fields = {"Host": url.netloc, **self._authorization}
             if self.cluster_id is not None:
                 fields[CLUSTER] = self.cluster_id
             request = websocket.handshake(PATH, self._key, JSON, fields)
-            tls = (self._transport.tls or _default_tls()) if url.scheme == "https" else None
+            tls = (self._tls or _default_tls()) if url.scheme == "https" else None
             stream, _ = await self._loop.create_connection(
                 lambda: self, url.hostname or "", url.port or 443, ssl=tls
             )
@@ -205,7 +231,7 @@ class Channel(asyncio.Protocol):
     def _fail(self, why: str) -> None:
         """Close. If the channel has never worked, the node or a proxy may not support it."""
         if not self.heard_at and not self._is_closed:
-            self._transport.use_http(self.endpoint)
+            self._callbacks.on_unsupported(self.endpoint)
         self.close(why)
 
     def _read_head(self, data: bytes) -> bytes:
@@ -244,7 +270,7 @@ class Channel(asyncio.Protocol):
 
     def _has_old_token(self) -> bool:
         try:
-            return authorization(self._transport.token) != self._authorization
+            return authorization(self._token) != self._authorization
         except (OSError, ValueError):
             return True
 
@@ -257,7 +283,7 @@ class Channel(asyncio.Protocol):
         for id in ids:
             if (exchange := self._exchanges.pop(id, None)) is not None:
                 self._unsent.pop(id, None)
-                self._transport.send_http(exchange)
+                self._callbacks.on_unsent(exchange)
 
     # Receiving.
 
@@ -286,7 +312,7 @@ class Channel(asyncio.Protocol):
         for item in items:
             if item.status == "draining":
                 self._is_retired = True
-                self._transport.endpoints.failed(self.endpoint)
+                self._callbacks.on_draining(self.endpoint)
             elif isinstance(item.status, str):
                 pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
             elif (exchange := self._exchanges.pop(item.id, None)) is not None:
@@ -297,7 +323,7 @@ class Channel(asyncio.Protocol):
                 exchange.end((item.status, headers, b"" if body == b"null" else body))
         if pushes:
             # After the callers have processed the responses, which may be the grants of these pushes.
-            self._loop.call_soon(self._transport.deliver, pushes)
+            self._loop.call_soon(self._callbacks.on_pushes, pushes)
         if self._is_retired:
             self.retire()
 

@@ -13,12 +13,9 @@ Endpoints without an id do not count: they are unreachable, belong to no cluster
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
+from coterie.client.rpc.requests import Request
 from coterie.errors import WrongCluster
-
-if TYPE_CHECKING:
-    from coterie.client.rpc.retry import Request
 
 
 class KnownCluster:

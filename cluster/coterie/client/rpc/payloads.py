@@ -1,4 +1,4 @@
-"""Convert the data of jobs, tickets and tasks to JSON and back.
+"""Convert the data of jobs, tickets and tasks to JSON and back, and the errors of attempts to JSON.
 
 Bytes become `{"base64": "…"}`. All other values must be valid JSON.
 """
@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import socket
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 Payload: TypeAlias = str | bytes | int | float | bool | list[Any] | dict[str, Any]
 """Readers get the same value. Lists and dicts cannot contain bytes."""
+
+_MESSAGE_LENGTH_MAX = 1_000
 
 
 def payload_of(data: Payload) -> object:
@@ -60,3 +64,19 @@ def payload_in(found: Any) -> Any:
     if isinstance(found, dict) and found.keys() == {"base64"}:
         return base64.b64decode(found["base64"])
     return found
+
+
+def failure_of(error: BaseException | None) -> dict[str, str] | None:
+    """Return the class and the message of an error, and this process as the worker. Never raises."""
+    if error is None:
+        return None
+    try:
+        message = str(error)
+    except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the release
+        message = "(the message of this exception cannot be read)"
+    return {
+        "type": type(error).__name__,
+        # Messages with file names may contain surrogates, which UTF-8 cannot encode.
+        "message": message[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode(),
+        "worker": f"{socket.gethostname()}:{os.getpid()}",
+    }

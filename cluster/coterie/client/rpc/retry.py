@@ -20,16 +20,15 @@ only after failures that certainly prevented them.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Container, Generator, Iterable, Mapping
-from functools import lru_cache
 from typing import Any, Literal, Protocol, TypeGuard, TypeVar, final
-from urllib.parse import quote
 
 import msgspec
 
 from coterie.client.refusals import FAILURES, NODE_CODES, REFUSALS, Occupied, Withdrawn
+from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import KnownCluster
+from coterie.client.rpc.requests import FINAL, Request, Response, ResponseBody
 from coterie.errors import (
     ConnectionLost,
     CoterieError,
@@ -42,7 +41,6 @@ from coterie.errors import (
 
 KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
-FINAL = "~"
 # Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
 # 30 s.
 POLL_MS_MOST = 20_000
@@ -57,15 +55,13 @@ OVERDUE_MS_LEAST = 300
 OVERDUE_TIMES = 4
 # Endpoints have this time to name their cluster, or longer if responses are usually slow.
 COMPARISON_MS_LEAST = 500
-# Requests name sessions and grants in these members, or after these parts of their path.
-_BOUND_MEMBERS = ("session", "sessions", "token", "commands")
-_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
 _PROBLEM_WORDS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
 )
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
-S = TypeVar("S", bound=msgspec.Struct)
+
+Q = TypeVar("Q", bound=Request)
 
 
 class Pauses(Protocol):
@@ -93,86 +89,11 @@ class Policy(msgspec.Struct, frozen=True):
     attempts_max: int = 2**31
 
 
-class Request(msgspec.Struct, frozen=True):
-    """A request to any node.
-
-    Attributes:
-        path: starts with `/v1/`; its parts are quoted (see `path_of`).
-        body: JSON object, or None for no body.
-        key: Idempotency-Key of all attempts.
-        wait_ms: how long the cluster may delay the response.
-        is_repeatable: can be repeated without a key.
-        bearer: a waiting-room pass.
-        traceparent: the W3C trace context of the caller.
-    """
-
-    method: str
-    path: str
-    body: Mapping[str, object] | None = None
-    key: str | None = None
-    wait_ms: int = 0
-    is_repeatable: bool = False
-    bearer: str | None = None
-    traceparent: str | None = None
-
-    @property
-    def is_read(self) -> bool:
-        """Whether the request changes nothing."""
-        return self.method in {"GET", "HEAD"}
-
-    @property
-    def may_repeat(self) -> bool:
-        """Whether it can be repeated if an earlier attempt may have taken effect."""
-        return self.key is not None or self.is_repeatable or self.is_read
-
-    @property
-    def may_overlap(self) -> bool:
-        """Whether it can be sent to several nodes at once."""
-        return self.may_repeat and not self.wait_ms
-
-    @property
-    def is_bound(self) -> bool:
-        """Whether it may name a session, a token or an id that the cluster has given out."""
-        in_body = self.body is not None and any(name in self.body for name in _BOUND_MEMBERS)
-        return in_body or any(part in self.path for part in _BOUND_PATHS)
-
-
 class ClientClosed(RuntimeError):
     """The client was closed."""
 
     def __init__(self) -> None:
         super().__init__("the client is closed")
-
-
-class ResponseBody(dict[str, Any]):
-    """The body of a response. A missing member raises an indefinite error, because the request may have
-    taken effect.
-    """
-
-    def __missing__(self, name: str) -> Any:
-        raise Indefinite(f'the response has no member "{name}"', code="bad_answer")
-
-
-class Response(msgspec.Struct, frozen=True):
-    """A successful response.
-
-    Attributes:
-        body: the decoded JSON object; empty for 204.
-        index: log position that the response reflects, or None.
-        endpoint: base URL of the node that responded.
-        first_sent_ms: when the first attempt that may have taken effect was sent. The request did not
-            take effect earlier.
-        last_sent_ms: when the successful attempt was sent.
-        stale_ms: maximum age of the data in a response to `?consistency=stale`, otherwise None.
-    """
-
-    status: int
-    body: dict[str, Any]
-    index: int | None
-    endpoint: str
-    first_sent_ms: int
-    last_sent_ms: int
-    stale_ms: int | None = None
 
 
 @final
@@ -229,20 +150,6 @@ class Broken(Exception):
         super().__init__(why)
         self.how: Breakage = how
         self.why = why
-
-
-def new_key() -> str:
-    """Return a new Idempotency-Key.
-
-    It starts with FINAL: after the call was refused, a delayed copy of the request must not succeed.
-    """
-    return FINAL + os.urandom(16).hex()
-
-
-@lru_cache(maxsize=1024)
-def path_of(*parts: str) -> str:
-    """Return `/v1/` and the parts. Each part is quoted, because names may contain slashes."""
-    return "/v1/" + "/".join(quote(part, safe="") for part in parts)
 
 
 def parse_endpoints(text: str, *, is_secure: bool = False) -> tuple[str, ...]:
@@ -340,7 +247,17 @@ class Endpoints:
         # Most of these connections would never be used again.
         headers = {"Connection": "close"}
         return [
-            Send(url, "GET", "/livez", headers, None, limit_ms, limit_ms, now_ms, None)
+            Send(
+                url,
+                "GET",
+                operations.get_liveness.path,
+                headers,
+                None,
+                limit_ms,
+                limit_ms,
+                now_ms,
+                None,
+            )
             for url in self._urls
         ]
 
@@ -551,9 +468,7 @@ class Call:
         return error
 
 
-def short_polls(
-    request: Request, clock: Callable[[], int]
-) -> Generator[Request, Response, Response]:
+def short_polls(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, Response]:
     """Split a request that waits into several that wait for a short time each.
 
     Networks close connections that are silent for long. The queue position is kept in between.
@@ -648,21 +563,6 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
 def is_refused(error: CoterieError) -> TypeGuard[Refused]:
     """Return whether the cluster has refused the request, and not a proxy."""
     return isinstance(error, Refused) and not error.code.startswith("http_")
-
-
-def value_of(answer: Response, kind: type[S]) -> S:
-    """Return the body of a response as a value. Unknown members are ignored.
-
-    Raises:
-        Indefinite: the body is invalid.
-    """
-    body: dict[str, Any] = answer.body
-    try:
-        return msgspec.convert(body, kind)
-    except msgspec.ValidationError as error:
-        raise Indefinite(
-            f"{answer.endpoint}: invalid {kind.__name__}: {error}", code="bad_answer"
-        ) from error
 
 
 def problem_in(body: bytes) -> dict[str, object] | None:

@@ -1,6 +1,6 @@
 """The connections of an asyncio client: channels where they work, and HTTP through aiohttp otherwise.
 
-`core.py` decides which node to ask, and whether to repeat a request. This module does the I/O. A request
+`retry.py` decides which node to ask, and whether to repeat a request. This module does the I/O. A request
 on a channel has no task and no timer of its own, because they would cost more than the rest of the call.
 """
 
@@ -21,8 +21,11 @@ import aiohttp
 from yarl import URL
 
 from coterie.api.schema.durations import roughly
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.channel import Channel, Push
+from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
+from coterie.client.rpc.exchange import Exchange, wake
+from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.retry import (
     ANSWER_BYTES_MAX,
     CLUSTER,
@@ -34,8 +37,6 @@ from coterie.client.rpc.retry import (
     Failed,
     Pause,
     RawResponse,
-    Request,
-    Response,
     Send,
     Step,
 )
@@ -45,49 +46,14 @@ from coterie.net.keepalive import keep_alive
 HTTP_ONLY_S: Final = 30.0
 # Calls whose time limits end within the same tick share a timer.
 TICK_S: Final = 0.01
+_CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
 
 
 class Subscriber(Protocol):
     """A session that gets its pushes."""
 
-    def _on_pushes(self, pushes: list[Push]) -> None: ...
-
-
-class Exchange:
-    """One attempt of a call: a request to one node, on a channel or in a task that uses HTTP.
-
-    Attributes:
-        began, due: loop time of its start, and of its timeout.
-        result: None while it is in progress. An exception is raised in the caller.
-        woken: the caller waits for this future.
-    """
-
-    __slots__ = ("began", "channel", "due", "id", "result", "sent", "task", "woken")
-
-    def __init__(self, sent: Send, now: float) -> None:
-        self.sent = sent
-        self.began = now
-        self.due = now + sent.timeout_ms / 1_000
-        self.channel: Channel | None = None
-        self.id = 0
-        self.task: asyncio.Task[None] | None = None
-        self.result: RawResponse | Broken | Exception | None = None
-        self.woken: asyncio.Future[None] | None = None
-
-    def end(self, result: RawResponse | Broken | Exception) -> None:
-        """Set the result, and wake the caller."""
-        self.result, self.channel = result, None
-        if self.woken is not None:
-            _wake(self.woken)
-
-    def cancel(self, how: Breakage = "lost", why: str = "the response was overdue") -> None:
-        """End without a response, unless it has ended."""
-        if self.result is None:
-            if self.task is not None:
-                self.task.cancel()
-            elif self.channel is not None and not self.channel.cancel(self.id):
-                how = "unsent"
-            self.end(Broken(how, why))
+    def on_pushes(self, pushes: list[Push]) -> None:
+        """Handle the pushes of one message."""
 
 
 class Transport:
@@ -107,9 +73,9 @@ class Transport:
         token: str | Path | None,
     ) -> None:
         self.loop = asyncio.get_running_loop()
-        self.endpoints = endpoints
-        self.tls = tls
-        self.token = token
+        self._endpoints = endpoints
+        self._tls = tls
+        self._token = token
         self.polls: defaultdict[str, dict[object, Callable[[], object]]] = defaultdict(dict)
         self.subscribers: weakref.WeakValueDictionary[str, Subscriber] = (
             weakref.WeakValueDictionary()
@@ -187,7 +153,7 @@ class Transport:
         exchange = Exchange(sent, now)
         channel = self._channel(sent, now)
         if channel is None or not channel.send(exchange, request):
-            self.send_http(exchange)
+            self._send_http(exchange)
         if request.wait_ms:
             self.polls[sent.endpoint][request.key or exchange] = exchange.cancel
         return exchange
@@ -223,7 +189,7 @@ class Transport:
     async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
         """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
         woken = self.loop.create_future()
-        task.add_done_callback(lambda _: _wake(woken))
+        task.add_done_callback(lambda _: wake(woken))
         alarm = self._alarm(self.loop.time() + timeout_s)
         alarm.add(woken)
         try:
@@ -244,7 +210,7 @@ class Transport:
 
     def _ring(self, tick: int) -> None:
         for woken in self._alarms.pop(tick):
-            _wake(woken)
+            wake(woken)
 
     def repeat(self, key: str) -> None:
         """Send a waiting request again, because its response seems to be lost."""
@@ -272,7 +238,7 @@ class Transport:
 
     def _channel(self, sent: Send, now: float) -> Channel | None:
         """Return a channel for a request, or None if it needs HTTP."""
-        if sent.method == "HEAD" or not sent.path.startswith(("/v1/", "/livez")):
+        if sent.method == "HEAD" or not sent.path.startswith(_CHANNEL_PATHS):
             return None
         channels = self._channels[sent.endpoint]
         cluster_id = sent.headers.get(CLUSTER)
@@ -283,31 +249,36 @@ class Transport:
             return None
         # If it does not open, half of the time is left for HTTP.
         open_s = min(sent.connect_ms, sent.timeout_ms / 2) / 1_000
-        new = Channel(self, sent.endpoint, cluster_id, open_s)
+        callbacks = ChannelCallbacks(
+            self._use_http, self._send_http, self._deliver, self._endpoints.failed
+        )
+        new = Channel(
+            sent.endpoint, cluster_id, open_s, callbacks, tls=self._tls, token=self._token
+        )
         channels.append(new)
         new.closed.add_done_callback(lambda _: channels.remove(new))
         return new
 
-    def use_http(self, endpoint: str) -> None:
+    def _use_http(self, endpoint: str) -> None:
         """Open no channel to a node for some time."""
         self._http_until[endpoint] = self.loop.time() + HTTP_ONLY_S
 
-    def deliver(self, pushes: list[Push]) -> None:
+    def _deliver(self, pushes: list[Push]) -> None:
         """Pass pushes to their sessions."""
         by_session: defaultdict[str, list[Push]] = defaultdict(list)
         for name, data in pushes:
             by_session[data.get("session", "")].append((name, data))
         for session, own in by_session.items():
             if (subscriber := self.subscribers.get(session)) is not None:
-                subscriber._on_pushes(own)
+                subscriber.on_pushes(own)
 
     # HTTP.
 
-    def send_http(self, exchange: Exchange) -> None:
+    def _send_http(self, exchange: Exchange) -> None:
         """Send a request over HTTP, in the time that is left."""
         left_s = max(0.001, exchange.due - self.loop.time())
         # aiohttp has the timer now: only it knows whether the request was sent.
-        exchange.channel, exchange.due = None, math.inf
+        exchange.withdraw, exchange.due = None, math.inf
         exchange.task = self.loop.create_task(self._request(exchange, left_s))
 
     async def send_all(self, requests: list[Send]) -> dict[str, object]:
@@ -327,7 +298,7 @@ class Transport:
                 sent.method,
                 # Encoded already: aiohttp would decode quoted slashes and dots in names.
                 URL(sent.endpoint + sent.path, encoded=True),
-                headers=authorization(self.token) | sent.headers,
+                headers=authorization(self._token) | sent.headers,
                 data=sent.body,
                 timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=connect_s),
                 allow_redirects=False,
@@ -350,7 +321,7 @@ class Transport:
             self._http = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(
                     limit=0,
-                    ssl=True if self.tls is None else self.tls,
+                    ssl=True if self._tls is None else self._tls,
                     socket_factory=_socket,
                 ),
                 timeout=aiohttp.ClientTimeout(total=None),
@@ -361,11 +332,6 @@ class Transport:
             # nothing was sent.
             self._http._retry_connection = False
         return self._http
-
-
-def _wake(woken: asyncio.Future[None]) -> None:
-    if not woken.done():
-        woken.set_result(None)
 
 
 def _ended(exchanges: list[Exchange], now: float) -> Exchange | None:

@@ -11,6 +11,52 @@ background thread, and `lock.token`, `lock.demand()` and the end of the `with` b
 Long-running code should call `lock.demand()` regularly.
 """
 
-from coterie.client.sync.client import SyncClient, SyncSession
+from coterie.client.sync.client import (
+    SyncBarrier,
+    SyncCandidacy,
+    SyncClaim,
+    SyncClient,
+    SyncElection,
+    SyncFifo,
+    SyncJob,
+    SyncLock,
+    SyncLocks,
+    SyncOffer,
+    SyncPlace,
+    SyncPool,
+    SyncResource,
+    SyncRoom,
+    SyncRunner,
+    SyncSemaphore,
+    SyncSession,
+    SyncTask,
+    SyncTube,
+    SyncTurn,
+    SyncUnits,
+    SyncWorker,
+)
 
-__all__ = ["SyncClient", "SyncSession"]
+__all__ = [
+    "SyncBarrier",
+    "SyncCandidacy",
+    "SyncClaim",
+    "SyncClient",
+    "SyncElection",
+    "SyncFifo",
+    "SyncJob",
+    "SyncLock",
+    "SyncLocks",
+    "SyncOffer",
+    "SyncPlace",
+    "SyncPool",
+    "SyncResource",
+    "SyncRoom",
+    "SyncRunner",
+    "SyncSemaphore",
+    "SyncSession",
+    "SyncTask",
+    "SyncTube",
+    "SyncTurn",
+    "SyncUnits",
+    "SyncWorker",
+]

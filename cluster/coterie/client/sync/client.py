@@ -6,6 +6,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -13,27 +14,47 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.holdings import Candidacy, Claim, HeldBySession, Lock, Locks, Offer, Units
-from coterie.client.jobs import DeadLetter, Job, Moment, OnError, PutJob, Tube, Worker
-from coterie.client.leases.held import Acquirable, Held, State
+from coterie.client.jobs import Job, Moment, Tube
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.held import Acquirable, Attempt, Held, State, release_token
+from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
-from coterie.client.responses import (
-    ClusterState,
-    Leadership,
-    LockGrant,
-    LockState,
-    OpenedSession,
-    RenewedSession,
-    RevokeStatus,
-    TokenCheck,
-)
-from coterie.client.rooms import Place, PlaceStatus, Room
+from coterie.client.leases.session import OpenedSession
+from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.rooms import Place, Room
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
 from coterie.client.rpc.payloads import Payload
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, Request, Response
-from coterie.client.semaphores import Resource, Semaphore
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.responses import (
+    BatchResult,
+    ClusterView,
+    DeadLetter,
+    Explained,
+    FifoCreated,
+    FifoTicketView,
+    FifoView,
+    JobPut,
+    LeaderView,
+    LockGranted,
+    LockView,
+    PlaceView,
+    PoolView,
+    ResourceView,
+    RevokeStatus,
+    RoomSet,
+    RoomView,
+    SemaphoreSet,
+    SemaphoreView,
+    TaskRan,
+    TasksPut,
+    TaskView,
+    TokenChecked,
+    TubeView,
+)
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
+from coterie.client.semaphores import Semaphore, Units
 from coterie.client.session import Session
 from coterie.client.sync.mixins import (
     AcquirableMixin,
@@ -46,10 +67,13 @@ from coterie.client.sync.mixins import (
     TubeMixin,
     in_thread,
 )
-from coterie.client.tasks import Pool, Runner, Task
-from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
+from coterie.client.tasks import Pool
+from coterie.client.tickets import Claim, Offer, Resource
+from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
 from coterie.client.workers.elections import Election, Leader
+from coterie.client.workers.runner import Runner, Task
 from coterie.client.workers.service import GRACE, Handler, Service
+from coterie.client.workers.worker import OnError, Worker
 
 
 class SyncClient(ClientMixin):
@@ -100,281 +124,6 @@ class SyncClient(ClientMixin):
         """The clock of the client, in ms."""
         return self._inner.clock
 
-    def open_session(
-        self,
-        *,
-        ttl_ms: int,
-        name: str | None = None,
-        meta: Mapping[str, object] | None = None,
-        timeout_ms: int | None = None,
-    ) -> OpenedSession:
-        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000, name="importer")
-            >>> opened.expires_in_ms
-            60000
-        """
-        return self._portal.run(
-            self._inner.open_session(ttl_ms=ttl_ms, name=name, meta=meta, timeout_ms=timeout_ms)
-        )
-
-    def keepalive(
-        self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> RenewedSession:
-        """Renew a session for its whole TTL.
-
-        Raises:
-            Refused: `session_expired` or `session_not_found`: everything it held is lost.
-                `revoked`: nothing was renewed, because the session must release `grants` first.
-
-        Examples:
-            >>> renewed = client.keepalive(session.id)
-            >>> renewed.expires_in_ms
-            10000
-        """
-        return self._portal.run(
-            self._inner.keepalive(session, timeout_ms=timeout_ms, policy=policy)
-        )
-
-    def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.close_session(opened.session)
-        """
-        self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
-
-    def revoke_session(
-        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
-    ) -> RevokeStatus:
-        """Make the client of a session stop and close it; it cannot be renewed any more.
-
-        The other arguments are those of `revoke`.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.revoke_session(opened.session, force=True)
-            RevokeStatus(ended=True, ends_within_ms=0)
-        """
-        return self._portal.run(
-            self._inner.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
-        )
-
-    def acquire(
-        self,
-        session: str,
-        name: str,
-        *,
-        wait_ms: int = 0,
-        is_shared: bool = False,
-        priority: int = 0,
-        timeout_ms: int | None = None,
-    ) -> LockGrant:
-        """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
-
-        Raises:
-            Refused: `lock_held` with the holder, or `session_expired`.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.acquire(opened.session, "orders", wait_ms=5_000)
-            LockGrant(name='orders', token=..., mode='exclusive', session=...)
-        """
-        return self._portal.run(
-            self._inner.acquire(
-                session,
-                name,
-                wait_ms=wait_ms,
-                is_shared=is_shared,
-                priority=priority,
-                timeout_ms=timeout_ms,
-            )
-        )
-
-    def release(
-        self, session: str, name: str, token: int, *, timeout_ms: int | None = None
-    ) -> None:
-        """Release a lock acquired by `acquire`.
-
-        Raises:
-            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> grant = client.acquire(opened.session, "orders")
-            >>> client.release(opened.session, "orders", grant.token)
-        """
-        self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
-
-    def revoke(
-        self,
-        name: str,
-        token: int | None = None,
-        *,
-        reason: str | None = None,
-        force: bool = False,
-        wait_ms: int = 0,
-    ) -> RevokeStatus:
-        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
-
-        Args:
-            token: only this grant; by default, all.
-            reason: shown to the holder.
-            force: take the lock at once. The holder may still be working, so there can be two.
-            wait_ms: how long to wait for the end of the grants.
-
-        Raises:
-            StaleToken: the lock is held, but not with this token.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> grant = client.acquire(opened.session, "orders")
-            >>> client.revoke("orders", reason="deploy 812")
-            RevokeStatus(ended=False, ends_within_ms=...)
-        """
-        return self._portal.run(
-            self._inner.revoke(name, token, reason=reason, force=force, wait_ms=wait_ms)
-        )
-
-    def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
-        """Return whether a fencing token belongs to a current grant of the lock.
-
-        Examples:
-            >>> with session.lock("orders") as lock:
-            ...     client.check("orders", lock.token)
-            TokenCheck(valid=True, current_token=...)
-        """
-        return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
-
-    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockState:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
-
-        Examples:
-            >>> client.lock("orders")
-            LockState(name='orders', holders=[], waiters=[])
-        """
-        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
-
-    def cluster(self, *, timeout_ms: int | None = None) -> ClusterState:
-        """Return the state of the cluster, as the responding node sees it.
-
-        Examples:
-            >>> state = client.cluster()
-            >>> state.leader
-            'n1'
-        """
-        return self._portal.run(self._inner.cluster(timeout_ms=timeout_ms))
-
-    def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> Leadership:
-        """Transfer the leadership to a node, or to the most suitable one.
-
-        Raises:
-            NodeNotFound: the cluster has no such node.
-
-        Examples:
-            >>> client.transfer("n1")
-            Leadership(leader='n1', term=...)
-        """
-        return self._portal.run(self._inner.transfer(to, timeout_ms=timeout_ms))
-
-    def explain(
-        self, session: str, want: str | None = None, *, timeout_ms: int | None = None
-    ) -> dict[str, Any]:
-        """Explain why a session has to wait: who blocks it, since when, and what would help.
-
-        Args:
-            session: id of the session.
-            want: a path such as `/locks/orders`; by default, everything the session waits for.
-
-        Examples:
-            >>> with client.session(name="importer") as other, other.lock("orders"):
-            ...     client.explain(session.id, "/locks/orders")
-            {...'position': 1, ...'holders': [{'session': ...}], ...}
-        """
-        return self._portal.run(self._inner.explain(session, want, timeout_ms=timeout_ms))
-
-    def batch(
-        self,
-        commands: Iterable[Mapping[str, object]],
-        *,
-        atomic: bool = False,
-        timeout_ms: int | None = None,
-    ) -> list[dict[str, Any]]:
-        """Run several commands in one step.
-
-        Args:
-            commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
-                fields of the request body next to `call`.
-            atomic: run either all commands or none.
-
-        Returns:
-            `{"status", "body"}` of each command, in the same order.
-
-        Raises:
-            BatchRefused: the batch is atomic, and a command was refused.
-
-        Examples:
-            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
-            >>> [result["status"] for result in client.batch(puts)]
-            [201, 201]
-        """
-        return self._portal.run(self._inner.batch(commands, atomic=atomic, timeout_ms=timeout_ms))
-
-    def watch(
-        self,
-        *paths: str,
-        session: str | None = None,
-        after: int | None = None,
-        silent_ms: int = 12_000,
-    ) -> Generator[WatchItem, None, None]:
-        """Yield events as they happen. After a failure, the watch continues at another node.
-
-        Args:
-            paths: yield only events of these paths, such as `/locks/orders`. A path that ends with `/`
-                or `*` is a prefix, such as `/locks/` or `/locks/ord*`.
-            session: yield only events of this session.
-            after: log position after which to start; by default, now.
-            silent_ms: time without data after which the connection counts as broken. Nodes send a
-                comment every 5 s.
-
-        Yields:
-            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
-            again.
-
-        Raises:
-            Refused: the request is invalid.
-
-        Examples:
-            >>> token = session.lock("orders").acquire()
-            >>> for event in client.watch("/locks/", after=0):
-            ...     print(event.what, event.path)
-            ...     break
-            granted /locks/orders
-        """
-        return self._portal.each(
-            self._inner.watch(*paths, session=session, after=after, silent_ms=silent_ms)
-        )
-
-    def call(
-        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> Response:
-        """Send any request, and repeat it after failures if that is safe.
-
-        Args:
-            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
-            timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
-            policy: retry policy of this call, instead of the client's.
-
-        Examples:
-            >>> from coterie.client.rpc.retry import Request
-            >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
-            >>> response.body["locks"]
-            []
-        """
-        return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
-
     def session(
         self,
         *,
@@ -414,7 +163,7 @@ class SyncClient(ClientMixin):
 
         Examples:
             >>> client.semaphore("gpus").set_limit(4)
-            {'name': 'gpus', 'limit': 4, ...}
+            SemaphoreSet(name='gpus', limit=4, ...)
         """
         return SyncSemaphore(self._portal, self._inner.semaphore(name))
 
@@ -424,7 +173,7 @@ class SyncClient(ClientMixin):
         Examples:
             >>> offer = session.issue("printers", "floor-1")
             >>> client.resource("printers").show()
-            {...'floor-1'...}
+            ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
         return SyncResource(self._portal, self._inner.resource(name))
 
@@ -445,7 +194,7 @@ class SyncClient(ClientMixin):
 
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
+            RoomSet(room='sale', window_size=100, ...)
         """
         return SyncRoom(self._portal, self._inner.room(name))
 
@@ -454,7 +203,7 @@ class SyncClient(ClientMixin):
 
         Examples:
             >>> client.tube("mail").put("welcome")
-            PutJob(job=..., tube='mail', state='ready')
+            JobPut(job=..., tube='mail', state='ready')
         """
         return SyncTube(self._portal, self._inner.tube(name))
 
@@ -510,7 +259,7 @@ class SyncClient(ClientMixin):
 
         Examples:
             >>> client.pool("imports").put(["customers", "orders"])
-            {'pool': 'imports', 'added': 2, ...}
+            TasksPut(pool='imports', added=2, ...)
         """
         return SyncPool(self._portal, self._inner.pool(name))
 
@@ -598,6 +347,280 @@ class SyncClient(ClientMixin):
             ),
         )
 
+    def open_session(
+        self,
+        *,
+        ttl_ms: int,
+        name: str | None = None,
+        meta: Mapping[str, object] | None = None,
+        timeout_ms: int | None = None,
+    ) -> OpenedSession:
+        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000, name="importer")
+            >>> opened.expires_in_ms
+            60000
+        """
+        return self._portal.run(
+            self._inner.open_session(ttl_ms=ttl_ms, name=name, meta=meta, timeout_ms=timeout_ms)
+        )
+
+    def keepalive(
+        self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> RenewedSession:
+        """Renew a session for its whole TTL.
+
+        Raises:
+            Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: nothing was renewed, because the session must release `grants` first.
+
+        Examples:
+            >>> renewed = client.keepalive(session.id)
+            >>> renewed.expires_in_ms
+            10000
+        """
+        return self._portal.run(
+            self._inner.keepalive(session, timeout_ms=timeout_ms, policy=policy)
+        )
+
+    def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
+        """Close a session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.close_session(opened.session)
+        """
+        self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
+
+    def revoke_session(
+        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
+    ) -> RevokeStatus:
+        """Make the client of a session stop and close it; it cannot be renewed any more.
+
+        The other arguments are those of `revoke`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.revoke_session(opened.session, force=True)
+            RevokeStatus(ended=True, ends_within_ms=0, holders=[...])
+        """
+        return self._portal.run(
+            self._inner.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
+        )
+
+    def acquire(
+        self,
+        session: str,
+        name: str,
+        *,
+        wait_ms: int = 0,
+        is_shared: bool = False,
+        priority: int = 0,
+        timeout_ms: int | None = None,
+    ) -> LockGranted:
+        """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
+
+        Raises:
+            Refused: `lock_held` with the holder, or `session_expired`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.acquire(opened.session, "orders", wait_ms=5_000)
+            LockGranted(name='orders', session=..., token=..., mode='exclusive')
+        """
+        return self._portal.run(
+            self._inner.acquire(
+                session,
+                name,
+                wait_ms=wait_ms,
+                is_shared=is_shared,
+                priority=priority,
+                timeout_ms=timeout_ms,
+            )
+        )
+
+    def release(
+        self, session: str, name: str, token: int, *, timeout_ms: int | None = None
+    ) -> None:
+        """Release a lock acquired by `acquire`.
+
+        Raises:
+            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.release(opened.session, "orders", grant.token)
+        """
+        self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
+
+    def revoke(
+        self,
+        name: str,
+        token: int | None = None,
+        *,
+        reason: str | None = None,
+        force: bool = False,
+        wait_ms: int = 0,
+    ) -> RevokeStatus:
+        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
+
+        Args:
+            token: only this grant; by default, all.
+            reason: shown to the holder.
+            force: take the lock at once. The holder may still be working, so there can be two.
+            wait_ms: how long to wait for the end of the grants.
+
+        Raises:
+            StaleToken: the lock is held, but not with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.revoke("orders", reason="deploy 812")
+            RevokeStatus(ended=False, ends_within_ms=..., holders=[...])
+        """
+        return self._portal.run(
+            self._inner.revoke(name, token, reason=reason, force=force, wait_ms=wait_ms)
+        )
+
+    def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenChecked:
+        """Return whether a fencing token belongs to a current grant of the lock.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     client.check("orders", lock.token)
+            TokenChecked(valid=True, current_token=...)
+        """
+        return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
+
+    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+
+        Examples:
+            >>> client.lock("orders")
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
+
+    def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
+        """Return the state of the cluster, as the responding node sees it.
+
+        Examples:
+            >>> state = client.cluster()
+            >>> state.leader
+            'n1'
+        """
+        return self._portal.run(self._inner.cluster(timeout_ms=timeout_ms))
+
+    def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> LeaderView:
+        """Transfer the leadership to a node, or to the most suitable one.
+
+        Raises:
+            NodeNotFound: the cluster has no such node.
+
+        Examples:
+            >>> client.transfer("n1")
+            LeaderView(leader='n1', term=...)
+        """
+        return self._portal.run(self._inner.transfer(to, timeout_ms=timeout_ms))
+
+    def explain(
+        self, session: str, want: str | None = None, *, timeout_ms: int | None = None
+    ) -> Explained:
+        """Explain why a session has to wait: who blocks it, since when, and what would help.
+
+        Args:
+            session: id of the session.
+            want: a path such as `/locks/orders`; by default, everything the session waits for.
+
+        Examples:
+            >>> with client.session(name="importer") as other, other.lock("orders"):
+            ...     client.explain(session.id, "/locks/orders")
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
+        """
+        return self._portal.run(self._inner.explain(session, want, timeout_ms=timeout_ms))
+
+    def batch(
+        self,
+        commands: Iterable[Mapping[str, object]],
+        *,
+        atomic: bool = False,
+        timeout_ms: int | None = None,
+    ) -> list[BatchResult]:
+        """Run several commands in one step.
+
+        Args:
+            commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
+                fields of the request body next to `call`.
+            atomic: run either all commands or none.
+
+        Returns:
+            the response to each command, in the same order.
+
+        Raises:
+            BatchRefused: the batch is atomic, and a command was refused.
+
+        Examples:
+            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
+            >>> [result.status for result in client.batch(puts)]
+            [201, 201]
+        """
+        return self._portal.run(self._inner.batch(commands, atomic=atomic, timeout_ms=timeout_ms))
+
+    def watch(
+        self,
+        *paths: str,
+        session: str | None = None,
+        after: int | None = None,
+        silent_ms: int = 12_000,
+    ) -> Generator[WatchItem, None, None]:
+        """Yield events as they happen. After a failure, the watch continues at another node.
+
+        Args:
+            paths: yield only events of these paths, such as `/locks/orders`. A path that ends with `/`
+                or `*` is a prefix, such as `/locks/` or `/locks/ord*`.
+            session: yield only events of this session.
+            after: log position after which to start; by default, now.
+            silent_ms: time without data after which the connection counts as broken. Nodes send a
+                comment every 5 s.
+
+        Yields:
+            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
+            again.
+
+        Raises:
+            Refused: the request is invalid.
+
+        Examples:
+            >>> token = session.lock("orders").acquire()
+            >>> for event in client.watch("/locks/", after=0):
+            ...     print(event.what, event.path)
+            ...     break
+            granted /locks/orders
+        """
+        return self._portal.each(
+            self._inner.watch(*paths, session=session, after=after, silent_ms=silent_ms)
+        )
+
+    def call(
+        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> Response:
+        """Send any request, and repeat it after failures if that is safe.
+
+        Args:
+            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
+            timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
+            policy: retry policy of this call, instead of the client's.
+
+        Examples:
+            >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
+            >>> response.body["locks"]
+            []
+        """
+        return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
+
 
 class SyncSession(SessionMixin):
     """A session. Use it as a context manager, or call `open` and `close`.
@@ -614,6 +637,11 @@ class SyncSession(SessionMixin):
     def id(self) -> str:
         """The id of the session in the cluster."""
         return self._inner.id
+
+    @property
+    def ttl_ms(self) -> int:
+        """The cluster ends the session this long after its last renewal."""
+        return self._inner.ttl_ms
 
     @property
     def token(self) -> int:
@@ -645,11 +673,6 @@ class SyncSession(SessionMixin):
             ...     session.demand()  # sends no request
         """
         self._inner.demand()
-
-    @property
-    def ttl_ms(self) -> int:
-        """The cluster ends the session this long after its last renewal."""
-        return self._inner.ttl_ms
 
     def lock(
         self,
@@ -825,13 +848,13 @@ class SyncSession(SessionMixin):
         """
         return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
 
-    def explain(self, want: str | None = None) -> dict[str, Any]:
+    def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.
 
         Examples:
             >>> with client.session(name="importer") as other, other.lock("orders"):
             ...     session.explain("/locks/orders")
-            {...'position': 1, ...'holders': [{'session': ...}], ...}
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
         """
         return self._portal.run(self._inner.explain(want))
 
@@ -907,7 +930,7 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
             >>> lock.state
             'held'
         """
-        return self._portal.run(self._inner.acquire(wait), undo=self._inner._release_token)
+        return self._portal.run(self._inner.acquire(wait), undo=partial(release_token, self._inner))
 
     def release(self) -> None:
         """Release it. If the cluster cannot be reached in time, this continues in the background.
@@ -1153,7 +1176,7 @@ class SyncSemaphore(Handle):
 
     Examples:
         >>> client.semaphore("gpus").set_limit(4)
-        {'name': 'gpus', 'limit': 4, ...}
+        SemaphoreSet(name='gpus', limit=4, ...)
     """
 
     _inner: Semaphore
@@ -1163,16 +1186,16 @@ class SyncSemaphore(Handle):
         """Its name."""
         return self._inner.name
 
-    def set_limit(self, limit: int) -> dict[str, Any]:
+    def set_limit(self, limit: int) -> SemaphoreSet:
         """Create the semaphore, or change its limit. Current holders keep their units.
 
         Examples:
             >>> client.semaphore("gpus").set_limit(4)
-            {'name': 'gpus', 'limit': 4, ...}
+            SemaphoreSet(name='gpus', limit=4, ...)
         """
         return self._portal.run(self._inner.set_limit(limit))
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> SemaphoreView:
         """Return the limit, holders and waiters.
 
         Raises:
@@ -1181,7 +1204,7 @@ class SyncSemaphore(Handle):
         Examples:
             >>> settings = client.semaphore("gpus").set_limit(4)
             >>> client.semaphore("gpus").show()
-            {'name': 'gpus', 'limit': 4, ...'holders': [], ...}
+            SemaphoreView(name='gpus', limit=4, ...holders=[], ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1204,7 +1227,7 @@ class SyncResource(Handle):
     Examples:
         >>> offer = session.issue("printers", "floor-1")
         >>> client.resource("printers").show()
-        {...'floor-1'...}
+        ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
     """
 
     _inner: Resource
@@ -1214,13 +1237,13 @@ class SyncResource(Handle):
         """Its name."""
         return self._inner.name
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> ResourceView:
         """Return the tickets, their holders, and the waiters.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
             >>> client.resource("printers").show()
-            {...'floor-1'...}
+            ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1251,7 +1274,7 @@ class SyncFifo(Handle):
         done_timeout: Length | None = None,
         unused_destroy_timeout: Length | None = None,
         allow_overrides: bool | None = None,
-    ) -> dict[str, Any]:
+    ) -> FifoCreated:
         """Create the queue. If it exists with the same settings, this has no effect.
 
         Args:
@@ -1266,7 +1289,7 @@ class SyncFifo(Handle):
 
         Examples:
             >>> client.fifo("checkout").create(done_timeout="2m")
-            {...'done_timeout_ms': 120000, ...}
+            FifoCreated(...done_timeout_ms=120000, ...)
         """
         return self._portal.run(
             self._inner.create(
@@ -1278,7 +1301,7 @@ class SyncFifo(Handle):
             )
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> FifoView:
         """Return the settings and the first page of the queue.
 
         Raises:
@@ -1287,7 +1310,7 @@ class SyncFifo(Handle):
         Examples:
             >>> settings = client.fifo("checkout").create()
             >>> client.fifo("checkout").show()
-            {'fifo': 'checkout', ...}
+            FifoView(fifo='checkout', ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1327,7 +1350,7 @@ class SyncTurn(SyncAcquirable):
         >>> settings = client.fifo("checkout").create()
         >>> with client.fifo("checkout").turn() as turn:
         ...     turn.status()
-        {...'state': 'accepted', ...}
+        FifoTicketView(...state='accepted', ...)
     """
 
     _inner: Turn
@@ -1337,14 +1360,14 @@ class SyncTurn(SyncAcquirable):
         """Id of the ticket; empty before the client joins the queue."""
         return self._inner.ticket
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> FifoTicketView:
         """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
 
         Examples:
             >>> settings = client.fifo("checkout").create()
             >>> with client.fifo("checkout").turn() as turn:
             ...     turn.status()
-            {...'state': 'accepted', ...}
+            FifoTicketView(...state='accepted', ...)
         """
         return self._portal.run(self._inner.status())
 
@@ -1354,7 +1377,7 @@ class SyncRoom(Handle):
 
     Examples:
         >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-        {...'window_size': 100, ...}
+        RoomSet(room='sale', window_size=100, ...)
     """
 
     _inner: Room
@@ -1364,9 +1387,7 @@ class SyncRoom(Handle):
         """Its name."""
         return self._inner.name
 
-    def set(
-        self, *, window_size: int, window_interval: Length, active_windows: int
-    ) -> dict[str, Any]:
+    def set(self, *, window_size: int, window_interval: Length, active_windows: int) -> RoomSet:
         """Create the room, or change its settings.
 
         Args:
@@ -1376,7 +1397,7 @@ class SyncRoom(Handle):
 
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
+            RoomSet(room='sale', window_size=100, ...)
         """
         return self._portal.run(
             self._inner.set(
@@ -1386,7 +1407,7 @@ class SyncRoom(Handle):
             )
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> RoomView:
         """Return the settings and counters.
 
         Raises:
@@ -1396,7 +1417,7 @@ class SyncRoom(Handle):
             >>> room = client.room("sale")
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> room.show()
-            {'room': 'sale', ...}
+            RoomView(room='sale', ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1418,7 +1439,7 @@ class SyncRoom(Handle):
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = room.join()
             >>> place.standing
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return SyncPlace(self._portal, self._portal.run(self._inner.join()))
 
@@ -1431,7 +1452,7 @@ class SyncRoom(Handle):
             >>> place = room.join()
             >>> cookie = place.token
             >>> room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return SyncPlace(self._portal, self._inner.place(token))
 
@@ -1444,7 +1465,7 @@ class SyncPlace(Handle):
         >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
         >>> place = room.join()
         >>> place.standing
-        PlaceStatus(position=1, ...)
+        PlaceView(position=1, ...)
     """
 
     _inner: Place
@@ -1455,11 +1476,11 @@ class SyncPlace(Handle):
         return self._inner.token
 
     @property
-    def standing(self) -> PlaceStatus | None:
+    def standing(self) -> PlaceView | None:
         """The last known status; None if it was never read."""
         return self._inner.standing
 
-    def status(self) -> PlaceStatus:
+    def status(self) -> PlaceView:
         """Read the status.
 
         Raises:
@@ -1471,11 +1492,11 @@ class SyncPlace(Handle):
             >>> place = room.join()
             >>> cookie = place.token
             >>> room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return self._portal.run(self._inner.status())
 
-    def until_active(self, *, wait: Length | None = None) -> PlaceStatus:
+    def until_active(self, *, wait: Length | None = None) -> PlaceView:
         """Wait until the place is active.
 
         Raises:
@@ -1487,7 +1508,7 @@ class SyncPlace(Handle):
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = room.join()
             >>> place.until_active(wait="10m")
-            PlaceStatus(position=1, status='active', ahead=0, eta_ms=0)
+            PlaceView(position=1, status='active', ahead=0, eta_ms=0)
         """
         return self._portal.run(self._inner.until_active(wait=wait))
 
@@ -1497,7 +1518,7 @@ class SyncTube(TubeMixin):
 
     Examples:
         >>> client.tube("mail").put("welcome")
-        PutJob(job=..., tube='mail', state='ready')
+        JobPut(job=..., tube='mail', state='ready')
     """
 
     _inner: Tube
@@ -1517,7 +1538,7 @@ class SyncTube(TubeMixin):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
-    ) -> PutJob:
+    ) -> JobPut:
         """Put a job.
 
         Args:
@@ -1535,7 +1556,7 @@ class SyncTube(TubeMixin):
 
         Examples:
             >>> client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
-            PutJob(job=..., tube='mail', state='delayed')
+            JobPut(job=..., tube='mail', state='delayed')
         """
         return self._portal.run(
             self._inner.put(
@@ -1578,13 +1599,13 @@ class SyncTube(TubeMixin):
             SyncJob, lambda: self._inner.reserve(wait=wait, limit=limit, on_state=on_state)
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> TubeView:
         """Return the number of jobs in each state.
 
         Examples:
             >>> put = client.tube("mail").put("welcome")
             >>> client.tube("mail").show()
-            {...'ready': 1, ...}
+            TubeView(tube='mail', ready=1, ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1811,7 +1832,7 @@ class SyncPool(Handle):
 
     Examples:
         >>> client.pool("imports").put(["customers", "orders"])
-        {'pool': 'imports', 'added': 2, ...}
+        TasksPut(pool='imports', added=2, ...)
     """
 
     _inner: Pool
@@ -1828,7 +1849,7 @@ class SyncPool(Handle):
         replace: bool = False,
         cap: int | None = None,
         give_back: bool | None = None,
-    ) -> dict[str, Any]:
+    ) -> TasksPut:
         """Add or update tasks.
 
         Args:
@@ -1841,13 +1862,13 @@ class SyncPool(Handle):
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
             >>> client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
-            {'pool': 'reports', 'added': 1, ...}
+            TasksPut(pool='reports', added=1, ...)
         """
         return self._portal.run(
             self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back)
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> PoolView:
         """Return the pool, its workers and the first page of its tasks.
 
         Raises:
@@ -1856,11 +1877,11 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").show()
-            {...'task_count': 1, ...}
+            PoolView(...task_count=1, ...)
         """
         return self._portal.run(self._inner.show())
 
-    def task(self, task: str) -> dict[str, Any]:
+    def task(self, task: str) -> TaskView:
         """Return one task.
 
         Raises:
@@ -1869,11 +1890,11 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").task("sales")
-            {...'id': 'sales', ...}
+            TaskView(id='sales', state='scheduled', ...)
         """
         return self._portal.run(self._inner.task(task))
 
-    def run(self, task: str) -> dict[str, Any]:
+    def run(self, task: str) -> TaskRan:
         """Run a scheduled task now. Its schedule does not change.
 
         Raises:
@@ -1882,7 +1903,7 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").run("sales")
-            {...'started'...}
+            TaskRan(run='started')
         """
         return self._portal.run(self._inner.run(task))
 
@@ -2106,7 +2127,7 @@ class SyncTask(SyncAttempt):
             ...     task.release(delay="10m")
             >>> runner.run()
             >>> client.pool("imports").task("orders")
-            {...'id': 'orders', ...}
+            TaskView(id='orders', state='delayed', ...)
         """
         self._portal.run(self._inner.release(delay=delay, error=error, final=final))
 

@@ -18,11 +18,11 @@ from typing import Any, ClassVar, Self, TypeVar, overload
 from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
-from coterie.client.leases.held import Acquirable
+from coterie.client.leases.held import Acquirable, leave_token, loss_of, release_token, with_token
 from coterie.client.session import Session
 from coterie.client.sync.portal import Closing, Portal, Statement, leaving, statement_of, tell
-from coterie.client.tasks import Runner
-from coterie.client.workers.service import Handler, Service
+from coterie.client.workers.runner import Runner
+from coterie.client.workers.service import Handler, Service, end_cancelled_run, stop_on_signal
 from coterie.client.workers.signals import on_signals
 from coterie.errors import CoterieError, LockLost
 
@@ -76,7 +76,12 @@ class SessionMixin(Handle):
 
     @leaving
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        loss = self._inner._renewer.loss() if self._inner.state == "lost" else None
+        loss = None
+        if self._inner.state == "lost":
+            try:
+                self._inner.demand()
+            except LockLost as raised:
+                loss = raised
         self.close()
         if loss is not None:
             _raise_loss(loss, error)
@@ -120,11 +125,11 @@ class AcquirableMixin(Handle):
     def __enter__(self) -> Self:
         statement = statement_of(self)
         token = self._portal.run(
-            self._inner.acquire(), undo=self._inner._release_token, statement=statement
+            self._inner.acquire(), undo=partial(release_token, self._inner), statement=statement
         )
         if statement is not None:
             tell(statement, token=token)
-        own = self._inner._with_token(token)
+        own = with_token(self._inner, token)
         return self if own is None or own is self._inner else type(self)(self._portal, own)
 
     @leaving
@@ -137,14 +142,14 @@ class AcquirableMixin(Handle):
         token: int | None = None,
     ) -> None:
         try:
-            self._portal.run(self._inner._leave_token(token, error))
+            self._portal.run(leave_token(self._inner, token, error))
         except LockLost as loss:
             _raise_loss(loss, error)
         except RuntimeError:
             if not self._portal.is_closed:
                 raise
             # Another thread has closed the client, and with it the session.
-            _raise_loss(self._inner._loss(), error)
+            _raise_loss(loss_of(self._inner), error)
 
 
 class JobMixin(Handle):
@@ -190,7 +195,12 @@ class JobMixin(Handle):
             self._inner.keep(owner)
             return self._inner.token
 
-        self._portal.run(keep(), undo=self._inner._release_token, statement=statement)
+        async def release(_token: int) -> None:
+            if self._inner.state != "free":
+                with suppress(CoterieError):
+                    await self._inner.release()
+
+        self._portal.run(keep(), undo=release, statement=statement)
 
 
 class TubeMixin(Handle):
@@ -234,14 +244,14 @@ class ServiceMixin(Handle):
         self._portal.soon(partial(self._inner.stop, grace=grace))
 
     def _serve(self, running: Coroutine[Any, Any, None], signals: bool, grace: Length) -> None:
-        on_signal = partial(self._portal.soon, partial(self._inner._on_signal, grace))
+        on_signal = partial(self._portal.soon, partial(stop_on_signal, self._inner, grace))
         with on_signals(on_signal) if signals else nullcontext():
             try:
                 self._portal.run(running)
             except BaseException:
                 # Such as one raised by a signal handler of the program: release everything first.
                 with suppress(RuntimeError):
-                    self._portal.run(self._inner._end())
+                    self._portal.run(end_cancelled_run(self._inner))
                 raise
 
 

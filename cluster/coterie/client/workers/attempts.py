@@ -1,60 +1,16 @@
-"""Attempts at jobs and tasks, and the common part of `Worker` and `Runner`."""
+"""The common part of `Worker` and `Runner`: attempts, their failures, and retries."""
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any
 
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.leases.held import Held
-from coterie.client.leases.renewer import LOG
+from coterie.client.leases.held import Attempt
+from coterie.client.rpc.connection import LOG
 from coterie.client.workers.service import Handler, Service
 from coterie.errors import CoterieError, LockLost
 
 MAX_FAILURES = 25
-
-
-class Attempt(Held):
-    """An attempt at a job or a task. `async with` finishes it, or releases it with an error.
-
-    Attributes:
-        attempt: number of this attempt, starting at 1.
-        failures: number of earlier attempts that failed.
-    """
-
-    attempt: int
-    failures: int
-
-    async def __aenter__(self) -> Self:
-        self.demand()
-        self._enter_scope()
-        return self
-
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._exit_scope(error)
-        if self._grant is None:
-            return
-        if error is None:
-            await self.done()
-            return
-        try:
-            # A cancelled attempt has not failed.
-            await self.release(error=error if isinstance(error, Exception) else None)
-        except CoterieError:
-            # The error of the block is more important. The cluster releases it later.
-            return
-
-    async def done(self) -> None:
-        """Finish it."""
-        raise NotImplementedError
-
-    async def release(self, *, delay: Length = 0, error: BaseException | None = None) -> None:
-        """Release it for another attempt.
-
-        Args:
-            delay: time until the next attempt.
-            error: the error if the attempt has failed. It is counted and shown.
-        """
-        raise NotImplementedError
 
 
 class TooManyFailures(Exception):

@@ -20,12 +20,11 @@ from contextlib import suppress
 import msgspec
 
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.holdings import ELECTION, Candidacy
-from coterie.client.leases.renewer import LOG
-from coterie.client.leases.session import SESSION_ENDED
+from coterie.client.leases.session import SESSION_ENDED, SessionLease
+from coterie.client.locks import ELECTION, Candidacy
 from coterie.client.refusals import LockHeld, SessionExpired, SessionNotFound
-from coterie.client.rpc.connection import BaseClient
-from coterie.client.rpc.retry import Request, path_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.session import Session
 from coterie.client.workers.service import GRACE, Handler, Service, first_of
 from coterie.errors import CoterieError, LockLost, Refused
@@ -60,7 +59,8 @@ class Election(Service):
 
     def __init__(
         self,
-        client: BaseClient,
+        connection: Connection,
+        new_lease: Callable[..., SessionLease],
         group: str,
         *,
         name: str | None = None,
@@ -69,7 +69,8 @@ class Election(Service):
         on_deposed: Callable[[int], object] | None = None,
     ):
         super().__init__(f"election of {group}")
-        self._client = client
+        self._connection = connection
+        self._new_lease = new_lease
         self._group = group
         self._session_name = name
         self._ttl_ms = ms_of(ttl, "ttl")
@@ -84,14 +85,12 @@ class Election(Service):
             ...     await client.election("scheduler").leader()
             Leader(session=..., token=..., name='web-1')
         """
-        holders = (await self._client.lock(ELECTION + self._group)).holders
+        holders = (await self._connection.send(operations.get_lock(ELECTION + self._group))).holders
         if not holders:
             return None
         session, token = holders[0].session, holders[0].token
         try:
-            name = (await self._client.call(Request("GET", path_of("sessions", session)))).body[
-                "name"
-            ]
+            name = (await self._connection.send(operations.get_session(session))).name
         except (SessionExpired, SessionNotFound):
             name = None
         return Leader(session, token, name)
@@ -149,15 +148,14 @@ class Election(Service):
     async def _run_once(self, lead: Handler[Candidacy]) -> bool:
         """Be a candidate with one session; return True if the leader has resigned."""
         has_led, raised = False, None
+        lease = self._new_lease(ttl=self._ttl_ms / 1_000, name=self._session_name)
         try:
-            async with Session(
-                self._client, ttl=self._ttl_ms / 1_000, name=self._session_name
-            ) as session:
+            async with Session(lease) as session:
                 self._log_recovery()
                 while not has_led:
                     # The wait has a limit; continue to wait.
                     with suppress(LockHeld):
-                        async with Candidacy(session, self._group) as candidacy:
+                        async with session.candidate(self._group) as candidacy:
                             has_led = True
                             try:
                                 await self._lead(candidacy, lead)

@@ -14,10 +14,11 @@ from concurrent.futures import Future
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of, spell
-from coterie.client.leases.renewer import LOG
+from coterie.client.leases.held import Held, interrupt
+from coterie.client.rpc.connection import LOG
 from coterie.client.workers.signals import on_signals
 from coterie.errors import CoterieError, LockLost
 
@@ -30,17 +31,6 @@ R = TypeVar("R")
 W = TypeVar("W")
 Handler: TypeAlias = Callable[[W], object]
 """A function of the program that is called with a job, a task or a leadership."""
-
-
-class Interruptible(Protocol):
-    """The argument of a handler: a job, a task or a leadership."""
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether no other client can get it before it is released."""
-
-    def _interrupt(self, reason: str) -> None:
-        """Let `demand` raise `LockLost`, although it is still held."""
 
 
 async def await_safely(awaitable: Awaitable[R]) -> R:
@@ -161,20 +151,6 @@ class Service:
         if grace is not None and self._loop is not None:
             self._loop.call_later(ms_of(grace, "grace") / 1_000, self._hurry)
 
-    def _on_signal(self, grace: Length) -> None:
-        """Stop with this grace time; at the next signal, without one."""
-        LOG.info("%s: stopping after a signal, %d in progress", self._name, len(self._calls))
-        self.stop(grace=0 if self._has_signal else grace)
-        self._has_signal = True
-
-    async def _end(self) -> None:
-        """Wait until a cancelled `run` has released its work, but not for long."""
-        if not self._ended.is_set():
-            self._hurry()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(2 * NOTICE_S):
-                    await self._ended.wait()
-
     @property
     def _busy(self) -> set[asyncio.Future[Any]]:
         """Everything that counts towards the concurrency."""
@@ -187,7 +163,7 @@ class Service:
         self._threads = Threads(f"coterie {self._name}")
         self._notice = loop.create_future()
         self._ended.clear()
-        on_signal = partial(loop.call_soon_threadsafe, self._on_signal, grace)
+        on_signal = partial(loop.call_soon_threadsafe, stop_on_signal, self, grace)
         try:
             with on_signals(on_signal) if signals else nullcontext():
                 try:
@@ -251,7 +227,7 @@ class Service:
             LOG.warning("%s: the cluster responds again", self._name)
         self._has_trouble = False
 
-    async def _call(self, handler: Handler[Any], held: Interruptible) -> None:
+    async def _call(self, handler: Handler[Any], held: Held) -> None:
         """Call a handler, and return when it has returned.
 
         Raises:
@@ -274,14 +250,14 @@ class Service:
             raise
 
     async def _call_in_thread(
-        self, handler: Handler[Any], held: Interruptible, limit: asyncio.Timeout
+        self, handler: Handler[Any], held: Held, limit: asyncio.Timeout
     ) -> Any:
         thread = self._threads.call(handler, held)
         try:
             return await await_safely(asyncio.shield(thread))
         except asyncio.CancelledError:
             is_late = limit.expired()
-            held._interrupt("it ran for too long" if is_late else f"the {self._name} was stopped")
+            interrupt(held, "it ran for too long" if is_late else f"the {self._name} was stopped")
             # If no other client can get it in the meantime, wait until the function ends.
             may_wait = held.is_exclusive and not is_late
             try:
@@ -297,3 +273,22 @@ class Service:
                 # It has finished nevertheless.
                 return thread.result()
             raise
+
+
+# Also for the sync client, whose calling thread receives the signals.
+
+
+def stop_on_signal(service: Service, grace: Length) -> None:
+    """Stop with this grace time; at the next signal, without one."""
+    LOG.info("%s: stopping after a signal, %d in progress", service._name, len(service._calls))
+    service.stop(grace=0 if service._has_signal else grace)
+    service._has_signal = True
+
+
+async def end_cancelled_run(service: Service) -> None:
+    """Wait until a cancelled `run` has released its work, but not for long."""
+    if not service._ended.is_set():
+        service._hurry()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * NOTICE_S):
+                await service._ended.wait()

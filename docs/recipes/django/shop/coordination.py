@@ -7,8 +7,7 @@ from django.conf import settings
 from django.db import IntegrityError
 from django.http import JsonResponse
 
-from coterie import CoterieError, SyncClient
-from coterie.client.refusals import LockHeld
+from coterie import CoterieError, LockHeld, SyncClient
 
 # Created on import, possibly before the server forks its workers. The client connects at its first
 # use, and again in a forked process. Any number of threads can use it.

@@ -6,7 +6,7 @@ from datetime import UTC, date, datetime
 from django.core.management.base import BaseCommand
 from django.db.models import Sum
 
-from coterie.client.refusals import LockHeld
+from coterie import LockHeld
 from shop.coordination import locked
 from shop.models import Charge, Night
 

@@ -1,0 +1,289 @@
+"""The protocol of the grants that a session holds: locks, units of semaphores, claims and barriers.
+
+Acquire with retries, keep the grant while the session is renewed, and release. Subclasses define the requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import Acquirable, Grant
+from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
+from coterie.client.leases.session import SESSION_ENDED, LocalLock, SessionLease
+from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
+from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.retry import POLL_MS_MOST, ClientClosed, is_refused
+from coterie.errors import CoterieError, Indefinite, LockLost, Refused
+
+T = TypeVar("T")
+
+# Refusals that mean that the session does not hold the grant any more.
+NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token", "ticket_not_found"}
+# How long a release may delay the caller; it continues in the background.
+RELEASE_TIMEOUT_MS = 3_000
+RETRY_PAUSE_MS = 100
+
+
+class HeldBySession(Acquirable):
+    """Something held under a session.
+
+    The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
+    session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
+    previous request is known.
+    """
+
+    def __init__(self, session: SessionLease, name: str, *, wait: Length, on_state: OnState | None):
+        super().__init__(name, on_state=on_state)
+        self._session = session
+        self._connection = session.connection
+        self._wait_ms = ms_of(wait, "wait")
+
+    def _clear(self) -> None:
+        super()._clear()
+        # Held together with the present grant.
+        self._local_locks: list[LocalLock] = []
+        # Of an acquire that has its grant, and waits for a renewal.
+        self._acquire_scope: CancelScope | None = None
+
+    @property
+    def _renewer(self) -> LeaseRenewer:
+        return self._session.renewer
+
+    async def check(self) -> bool:
+        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        A revoked grant is held until it is released; the result is False once the client knows of it.
+
+        Examples:
+            >>> async with session.lock("orders") as lock:
+            ...     await lock.check()
+            True
+        """
+        return await self._own()._check(self._current_grant())
+
+    async def _check(self, grant: Grant) -> bool:
+        is_valid = await self._is_valid(grant)
+        if not is_valid and grant is self._grant:
+            self._lose(f"token {grant.token} is not valid any more")
+        return is_valid and self._why_lost is None
+
+    # What subclasses define.
+
+    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
+        """Return a function that makes the request, given `wait_ms`."""
+        raise NotImplementedError
+
+    def _release_request(self, grant: Grant) -> Request:
+        raise NotImplementedError
+
+    async def _is_valid(self, grant: Grant) -> bool:
+        """Return whether the cluster still has this grant."""
+        raise NotImplementedError
+
+    def _grant_in(self, granted: Any) -> Grant:
+        return Grant(granted.token, granted)
+
+    async def _resumed_grant(self) -> Grant | None:
+        """Return a grant of the resumed session, if another request would get a second grant."""
+        return None
+
+    @property
+    def _queue_name(self) -> str:
+        """The name that the cluster shows while the session waits."""
+        return self.name
+
+    def _exclusive_names(self) -> tuple[str, ...]:
+        """Return the names that a session can hold only once, in an order that avoids deadlocks."""
+        return ()
+
+    # Acquire.
+
+    async def _acquire(self, wait: Length | None) -> int:
+        clock = self._connection.clock
+        until_ms = clock() + (self._wait_ms if wait is None else ms_of(wait, "wait"))
+        renewer = self._renewer
+        if renewer.state == "lost":
+            # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
+            await asyncio.sleep(0)
+            renewer.demand()
+        with CancelScope(renewer) as scope:
+            grant = None
+            while grant is None:
+                local_locks = await self._acquire_locally(until_ms)
+                grant = await self._resumed_grant() or await self._request_grant(
+                    until_ms, local_locks
+                )
+            self._grant, self._local_locks, self._why_lost = grant, local_locks, None
+            self._is_revoked = False
+            self._session.add_acquired(self)
+            self._acquire_scope = scope
+            try:
+                self._revoke(self._session.revoked)
+                if self._why_lost is not None:
+                    raise self._loss()
+                # Renewals may have failed during the wait: do not start work in the grace time.
+                await renewer.until_held()
+            except (asyncio.CancelledError, LockLost):
+                if self._grant is grant:
+                    self._release_in_background(grant)
+                raise
+            finally:
+                self._acquire_scope = None
+        if self._on_state is not None:
+            renewer.listen(self._key, self._on_state)
+        return grant.token
+
+    def _lose(self, reason: str) -> None:
+        super()._lose(reason)
+        if self._acquire_scope is not None:
+            self._acquire_scope.cancel(self._loss())
+
+    async def _acquire_locally(self, until_ms: int) -> list[LocalLock]:
+        """Wait for other tasks of this session."""
+        session = self._session
+        acquired: list[LocalLock] = []
+        try:
+            for name in self._exclusive_names():
+                lock = session.local_lock(name)
+                if not await lock.acquire(until_ms - self._connection.clock()):
+                    raise LockHeld(
+                        f'{self.kind} "{self.name}" is held by another task of session {session.id}',
+                        reason={"name": self.name, "holder": session.id},
+                    )
+                acquired.append(lock)
+        except BaseException:
+            _release_locally(acquired)
+            raise
+        return acquired
+
+    async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant | None:
+        """Repeat the request until it is granted; return None if the grant ended before its response.
+
+        Without a grant, the local locks are released.
+        """
+        make_request = self._acquire_request()
+        while True:
+            all_left_ms = max(0, until_ms - self._connection.clock())
+            left_ms = min(all_left_ms, POLL_MS_MOST)
+            request = make_request(wait_ms=left_ms)
+            key = cast(str, request.key)
+            self._session.acquiring[key] = self._queue_name
+            try:
+                return self._grant_in(await self._connection.send(request))
+            except (asyncio.CancelledError, Indefinite):
+                if self._renewer.is_stopped or self._renewer.was_refused:
+                    # The session has ended, and a possible grant ends with it.
+                    _release_locally(local_locks)
+                else:
+                    # Other tasks wait until the outcome of the request is known.
+                    self._in_background(self._release_unused(request), local_locks)
+                raise
+            except GrantEnded as error:
+                await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
+                return None
+            except BaseException as error:
+                # A node has noticed a broken connection and removed the request from the queue, before the
+                # repeated request arrived.
+                if isinstance(error, Withdrawn) and left_ms > 0:
+                    continue
+                # One request cannot wait longer; the next one keeps the queue position.
+                if isinstance(error, Occupied) and all_left_ms > left_ms:
+                    continue
+                _release_locally(local_locks)
+                if (
+                    isinstance(error, CoterieError)
+                    and is_refused(error)
+                    and error.code in SESSION_ENDED
+                ):
+                    # Do not wait until the next renewal reports it.
+                    self._renewer.lose(error.detail)
+                    self._renewer.demand()
+                raise
+            finally:
+                del self._session.acquiring[key]
+
+    async def _release_rest(self, ended: GrantEnded) -> None:
+        """Release the rest of a grant that ended before its response arrived.
+
+        If it was taken by force, the session cannot be renewed without this release.
+        """
+        await self._send_release(Grant(ended.token))
+
+    async def _release_unused(self, request: ApiRequest[Any]) -> None:
+        """Release what an abandoned request may have been granted.
+
+        It would be held until the end of the session otherwise.
+        """
+        # After these errors, the response is invalid, or everything ends with the session.
+        with contextlib.suppress(Indefinite, ClientClosed):
+            try:
+                response = await self._connection.outcome(request)
+            except GrantEnded as error:
+                await self._release_rest(error)
+                return
+            if response is not None:
+                await self._send_release(self._grant_in(request.decode(response)))
+
+    # Release.
+
+    async def _release(self) -> None:
+        grant = self._grant
+        if grant is None:
+            raise RuntimeError(f'{self.kind} "{self.name}" is not held')
+        self._raise_if_lost()
+        self._renewer.unlisten(self._key)
+        if self._scope is not None:
+            self._scope.disarm()
+        releasing = self._release_in_background(grant)
+        await self._connection.wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
+        if releasing.done() and not releasing.cancelled() and (refusal := releasing.result()):
+            detail = f'{self.kind} "{self.name}" (token {grant.token}) was lost: {refusal.detail}'
+            raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
+
+    def _release_in_background(self, grant: Grant) -> asyncio.Task[Refused | None]:
+        local_locks, self._local_locks = self._local_locks, []
+        self._grant = None
+        return self._in_background(self._send_release(grant), local_locks)
+
+    async def _send_release(self, grant: Grant) -> Refused | None:
+        """Release a grant, and retry until the session ends. Return a refusal that means a loss."""
+        renewer = self._renewer
+        request = self._release_request(grant)
+        while left_ms := renewer.left_ms:
+            try:
+                await self._connection.call(request, timeout_ms=max(1_000, left_ms))
+            except CoterieError as error:
+                if is_refused(error):
+                    return error if error.code in NOT_HELD else None
+                await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
+                continue
+            return None
+        return None
+
+    def _in_background(
+        self, coroutine: Coroutine[Any, Any, T], local_locks: list[LocalLock]
+    ) -> asyncio.Task[T]:
+        """Run a coroutine in a task, and release the local locks when it ends."""
+        for lock in local_locks:
+            lock.disown()
+        task = asyncio.get_running_loop().create_task(coroutine)
+        # Not in a `finally` of the coroutine: a task that is cancelled early never starts it.
+        task.add_done_callback(lambda _: _release_locally(local_locks))
+        self._session.cancel_at_close(task)
+        return task
+
+    def _forget(self) -> None:
+        """Release the rest of a lost grant, now that its holder has stopped."""
+        grant = self._grant
+        super()._forget()
+        if grant is not None:
+            self._release_in_background(grant)
+
+
+def _release_locally(locks: list[LocalLock]) -> None:
+    while locks:
+        locks.pop().release()

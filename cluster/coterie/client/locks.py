@@ -1,0 +1,193 @@
+"""Locks: one, several in one step, and the lock behind an election."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, ClassVar
+
+from coterie.api.schema.durations import Length
+from coterie.client.leases.grants import RETRY_PAUSE_MS, HeldBySession
+from coterie.client.leases.held import Grant
+from coterie.client.leases.renewer import OnState
+from coterie.client.leases.session import SessionLease
+from coterie.client.refusals import GrantEnded
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.responses import LocksGranted, RevokedGrant, SessionHold
+from coterie.errors import CoterieError, Refused
+
+# Prefix of the locks behind elections.
+ELECTION = "election/"
+
+
+class Lock(HeldBySession):
+    """A lock, held exclusively or shared with other sessions.
+
+    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
+    To share a lock between them, use one session for each.
+
+    Examples:
+        >>> async with session.lock("prices", shared=True) as lock:
+        ...     print(lock.name, lock.state)
+        prices held
+    """
+
+    kind: ClassVar[str] = "lock"
+
+    def __init__(
+        self,
+        session: SessionLease,
+        name: str,
+        *,
+        wait: Length = "30s",
+        is_shared: bool = False,
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ):
+        super().__init__(session, name, wait=wait, on_state=on_state)
+        self.is_shared = is_shared
+        self._priority = priority
+        self._note = note
+
+    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
+        mode = "shared" if self.is_shared else None
+        return partial(
+            operations.acquire_lock,
+            self.name,
+            session=self._session.id,
+            mode=mode,
+            priority=self._priority or None,
+            note=self._note,
+        )
+
+    def _release_request(self, grant: Grant) -> Request:
+        return operations.release_lock(self.name, session=self._session.id, token=grant.token)
+
+    async def _is_valid(self, grant: Grant) -> bool:
+        return (
+            await self._connection.send(operations.check_lock(self.name, token=grant.token))
+        ).valid
+
+    def _exclusive_names(self) -> tuple[str, ...]:
+        return (self.name,)
+
+
+class Locks(HeldBySession):
+    """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Examples:
+        >>> async with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+        ...     sorted(locks.tokens)
+        ['account/1', 'account/2', 'rates']
+    """
+
+    kind: ClassVar[str] = "lock"
+
+    def __init__(
+        self,
+        session: SessionLease,
+        names: tuple[str, ...],
+        shared: tuple[str, ...] = (),
+        *,
+        wait: Length = "30s",
+        priority: int = 0,
+        on_state: OnState | None = None,
+    ):
+        self._modes = dict.fromkeys(names, "exclusive") | dict.fromkeys(shared, "shared")
+        if not self._modes or len(self._modes) < len(names) + len(shared):
+            raise ValueError("name at least one lock, and each lock only once")
+        super().__init__(session, ", ".join(self._modes), wait=wait, on_state=on_state)
+        self._priority = priority
+
+    @property
+    def tokens(self) -> Mapping[str, int]:
+        """The fencing token of each lock.
+
+        Raises:
+            LockLost: the locks are not held, or may be held by another client.
+        """
+        return dict(self._current_grant().details)
+
+    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
+        locks = [{"name": name, "mode": mode} for name, mode in self._modes.items()]
+        return partial(
+            operations.acquire_locks, session=self._session.id, locks=locks, priority=self._priority
+        )
+
+    def _grant_in(self, granted: LocksGranted) -> Grant:
+        tokens = {lock.name: lock.token for lock in granted.locks}
+        return Grant(max(tokens.values()), tokens)
+
+    def _tokens(self, grant: Grant) -> set[int]:
+        return set(grant.details.values())
+
+    @property
+    def _queue_name(self) -> str:
+        return next(iter(self._modes))
+
+    def _release_request(self, grant: Grant) -> Request:
+        locks = [{"name": name, "token": token} for name, token in grant.details.items()]
+        return operations.release_locks(session=self._session.id, locks=locks)
+
+    async def _send_release(self, grant: Grant) -> Refused | None:
+        refusal = await super()._send_release(grant)
+        if refusal is not None:
+            # The cluster releases all or none. Release those that are still held one by one.
+            for name, token in grant.details.items():
+                await super()._send_release(Grant(token, {name: token}))
+        return refusal
+
+    async def _release_rest(self, ended: GrantEnded) -> None:
+        # The refusal names only one lock, and the session may still hold the others.
+        while self._renewer.left_ms:
+            try:
+                view = await self._session.read(self._session.id)
+            except CoterieError:
+                await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
+                continue
+            grants: list[SessionHold | RevokedGrant] = [*view.holds, *view.revoked]
+            for lock in grants:
+                if lock.kind == "lock" and lock.name in self._modes:
+                    await super()._send_release(Grant(lock.token, {lock.name: lock.token}))
+            return
+
+    async def _is_valid(self, grant: Grant) -> bool:
+        for name, token in grant.details.items():
+            if not (await self._connection.send(operations.check_lock(name, token=token))).valid:
+                return False
+        return True
+
+    def _exclusive_names(self) -> tuple[str, ...]:
+        return tuple(sorted(self._modes))
+
+
+class Candidacy(Lock):
+    """A candidate for the leadership of a group; it is the leader once `acquire` returns.
+
+    Attributes:
+        group: name of the group.
+
+    Examples:
+        >>> async with session.candidate("scheduler") as leadership:
+        ...     print("leading", leadership.group)
+        leading scheduler
+    """
+
+    kind: ClassVar[str] = "leadership"
+
+    def __init__(self, session: SessionLease, group: str, *, wait: Length = "1h"):
+        super().__init__(session, ELECTION + group, wait=wait)
+        self.group = group
+
+    async def resign(self) -> None:
+        """End the leadership. The next candidate is elected.
+
+        Examples:
+            >>> leadership = session.candidate("scheduler")
+            >>> token = await leadership.acquire()
+            >>> await leadership.resign()
+        """
+        await self.release()

@@ -1,0 +1,52 @@
+"""One attempt of a call, as `transport.py` and `channel.py` share it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from coterie.client.rpc.retry import Breakage, Broken, RawResponse, Send
+
+
+class Exchange:
+    """One attempt of a call: a request to one node, on a channel or in a task that uses HTTP.
+
+    Attributes:
+        began, due: loop time of its start, and of its timeout.
+        withdraw: while it is on a channel, cancels it by its `id`, and returns whether it was sent.
+        result: None while it is in progress. An exception is raised in the caller.
+        woken: the caller waits for this future.
+    """
+
+    __slots__ = ("began", "due", "id", "result", "sent", "task", "withdraw", "woken")
+
+    def __init__(self, sent: Send, now: float) -> None:
+        self.sent = sent
+        self.began = now
+        self.due = now + sent.timeout_ms / 1_000
+        self.withdraw: Callable[[int], bool] | None = None
+        self.id = 0
+        self.task: asyncio.Task[None] | None = None
+        self.result: RawResponse | Broken | Exception | None = None
+        self.woken: asyncio.Future[None] | None = None
+
+    def end(self, result: RawResponse | Broken | Exception) -> None:
+        """Set the result, and wake the caller."""
+        self.result, self.withdraw = result, None
+        if self.woken is not None:
+            wake(self.woken)
+
+    def cancel(self, how: Breakage = "lost", why: str = "the response was overdue") -> None:
+        """End without a response, unless it has ended."""
+        if self.result is None:
+            if self.task is not None:
+                self.task.cancel()
+            elif self.withdraw is not None and not self.withdraw(self.id):
+                how = "unsent"
+            self.end(Broken(how, why))
+
+
+def wake(woken: asyncio.Future[None]) -> None:
+    """Complete a future, unless it is done."""
+    if not woken.done():
+        woken.set_result(None)

@@ -1,0 +1,205 @@
+"""Requests and responses, and how an operation of the API makes a request.
+
+    request = operations.acquire_lock("orders", session=session, wait_ms=5_000)
+    granted = request.decode(await connection.call(request))
+
+`operations.py` and `responses.py` are generated from `api/`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Generic, Literal, Self, TypeVar
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from coterie.errors import Indefinite
+
+FINAL = "~"
+# Requests name sessions and grants in these members, or after these parts of their path.
+_BOUND_MEMBERS = ("session", "sessions", "token", "commands")
+_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
+
+R = TypeVar("R", bound="Result")
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A request to any node.
+
+    Attributes:
+        path: starts with `/v1/`; its parts are quoted, as by `path_of`.
+        body: JSON object, or None for no body.
+        key: Idempotency-Key of all attempts.
+        wait_ms: how long the cluster may delay the response.
+        is_repeatable: can be repeated without a key.
+        bearer: a waiting-room pass.
+        traceparent: the W3C trace context of the caller.
+    """
+
+    method: str
+    path: str
+    body: Mapping[str, object] | None = None
+    key: str | None = None
+    wait_ms: int = 0
+    is_repeatable: bool = False
+    bearer: str | None = None
+    traceparent: str | None = None
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the request changes nothing."""
+        return self.method in {"GET", "HEAD"}
+
+    @property
+    def may_repeat(self) -> bool:
+        """Whether it can be repeated if an earlier attempt may have taken effect."""
+        return self.key is not None or self.is_repeatable or self.is_read
+
+    @property
+    def may_overlap(self) -> bool:
+        """Whether it can be sent to several nodes at once."""
+        return self.may_repeat and not self.wait_ms
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether it may name a session, a token or an id that the cluster has given out."""
+        in_body = self.body is not None and any(name in self.body for name in _BOUND_MEMBERS)
+        return in_body or any(part in self.path for part in _BOUND_PATHS)
+
+
+class ResponseBody(dict[str, Any]):
+    """The body of a response. A missing member raises an indefinite error, because the request may have
+    taken effect.
+    """
+
+    def __missing__(self, name: str) -> Any:
+        raise Indefinite(f'the response has no member "{name}"', code="bad_answer")
+
+
+class Response(msgspec.Struct, frozen=True):
+    """A successful response.
+
+    Attributes:
+        body: the decoded JSON object; empty for 204.
+        index: log position that the response reflects, or None.
+        endpoint: base URL of the node that responded.
+        first_sent_ms: when the first attempt that may have taken effect was sent. The request did not
+            take effect earlier.
+        last_sent_ms: when the successful attempt was sent.
+        stale_ms: maximum age of the data in a response to `?consistency=stale`, otherwise None.
+    """
+
+    status: int
+    body: dict[str, Any]
+    index: int | None
+    endpoint: str
+    first_sent_ms: int
+    last_sent_ms: int
+    stale_ms: int | None = None
+
+
+class Result(msgspec.Struct, frozen=True):
+    """Base of the decoded responses. `result["name"]` is the same as `result.name`."""
+
+    def __getitem__(self, name: str) -> Any:
+        if name not in self.__struct_fields__:
+            raise KeyError(name)
+        return getattr(self, name)
+
+
+class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
+    """The request of an operation, with the class of its response."""
+
+    result: type[R]
+
+    def without_key(self) -> Self:
+        """Return the request without an Idempotency-Key, if repeating it has no further effect."""
+        return msgspec.structs.replace(self, key=None, is_repeatable=True)
+
+    def decode(self, response: Response) -> R:
+        """Return the body of the response as a value. Unknown members are ignored.
+
+        Raises:
+            Indefinite: the body is invalid.
+        """
+        try:
+            return msgspec.convert(response.body, self.result)
+        except msgspec.ValidationError as error:
+            detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}"
+            raise Indefinite(detail, code="bad_answer") from error
+
+
+class Operation(Generic[R]):
+    """An operation of the API. Call it to make a request.
+
+    Args:
+        call: method and path, with names in braces.
+        result: class of the response.
+        kind: a `write` has an Idempotency-Key. A `read` and a `renewal` are repeated without one; nodes of
+            release 0.2.0 would answer a renewal with a key from storage. A `local` request is not in the log,
+            and is not repeated if it may have taken effect.
+    """
+
+    def __init__(
+        self, call: str, result: type[R], kind: Literal["write", "read", "renewal", "local"]
+    ) -> None:
+        self.call = call
+        self.method, self.path = call.split(" ")
+        self.result = result
+        self.kind = kind
+
+    def __call__(self, /, *names: str | int, **fields: Any) -> ApiRequest[R]:
+        """Return a request.
+
+        Args:
+            names: the names in the path, in order.
+            fields: of the body, or the query of GET and DELETE. None is left out, and `x_ms` is sent as the
+                duration `x`.
+        """
+        values = {}
+        for name, value in fields.items():
+            if value is not None:
+                is_duration = name.endswith("_ms")
+                values[name[:-3] if is_duration else name] = f"{value}ms" if is_duration else value
+        has_body = self.method in {"POST", "PUT"}
+        return ApiRequest(
+            self.method,
+            _path(self.path, names) if has_body else self.target(*names, **values),
+            values if has_body and values else None,
+            key=new_key() if self.kind == "write" else None,
+            wait_ms=fields.get("wait_ms") or 0,
+            is_repeatable=self.kind in {"read", "renewal"},
+            result=self.result,
+        )
+
+    def target(self, /, *names: str | int, **query: object) -> str:
+        """Return the path with these names, and a query without the values that are None."""
+        values = {
+            name: str(value).lower() if isinstance(value, bool) else value
+            for name, value in query.items()
+            if value is not None
+        }
+        text = urlencode(values, doseq=True)
+        return _path(self.path, names) + (text and f"?{text}")
+
+
+@lru_cache(maxsize=1024)
+def _path(template: str, names: tuple[str | int, ...]) -> str:
+    return re.sub(r"{\w+}", "{}", template).format(*(quote(str(name), safe="") for name in names))
+
+
+def new_key() -> str:
+    """Return a new Idempotency-Key.
+
+    It starts with FINAL: after the call was refused, a delayed copy of the request must not succeed.
+    """
+    return FINAL + os.urandom(16).hex()
+
+
+def path_of(*parts: str) -> str:
+    """Return `/v1/` and the parts. Each part is quoted, because names may contain slashes."""
+    return "/v1/" + "/".join(quote(part, safe="") for part in parts)

@@ -1,0 +1,986 @@
+# Made from the responses in `api/` by `python cluster/generate.py`; do not edit.
+"""The responses of the API, as the client returns them.
+
+Members that a newer node adds are ignored. Those that an older node does not send are None or empty.
+"""
+
+# ruff: noqa: RUF012 - msgspec copies empty defaults
+from typing import Any, TypedDict
+
+from coterie.client.rpc.requests import Result
+
+
+class SessionOpened(Result, frozen=True, kw_only=True):
+    """The session expires after `expires_in_ms` unless it is renewed."""
+
+    session: str
+    ttl_ms: int
+    token: int
+    expires_in_ms: int
+
+
+class SessionsRenewed(Result, frozen=True, kw_only=True):
+    """`alive`: the renewed sessions, and when they expire. `expired`: all others.
+
+    `revoked`: those among `expired` that have not ended, but have not released a revoked grant.
+    `holds_revisions`: the `holds_revision` of each renewed session.
+    """
+
+    expired: list[str]
+    revoked: list[str] = []
+    alive: dict[str, int]
+    holds_revisions: dict[str, int]
+
+
+class SessionRenewed(Result, frozen=True, kw_only=True):
+    """The session expires after `expires_in_ms` unless it is renewed again."""
+
+    session: str
+    expires_in_ms: int
+    holds_revision: int
+
+
+class Holder(Result, frozen=True, kw_only=True):
+    """A session, and the token of its grant."""
+
+    session: str
+    token: int
+
+
+class RevokeStatus(Result, frozen=True, kw_only=True):
+    """The grants of `holders` are revoked; it is empty if nothing was held.
+
+    `ended`: all of them have ended. If not, they end within `ends_within_ms` while there is a leader.
+    A repeated request reports on the same grants, and waits for them again.
+    """
+
+    ended: bool
+    ends_within_ms: int
+    holders: list[Holder]
+
+
+class SessionHold(Result, frozen=True, kw_only=True):
+    """An object that the session holds.
+
+    `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore.
+    """
+
+    kind: str
+    name: str
+    token: int
+    part: str = ""
+    units: int = 0
+
+
+class SessionWait(Result, frozen=True, kw_only=True):
+    """An object that the session waits for, and its position in the queue, from 1."""
+
+    kind: str
+    name: str
+    position: int
+
+
+class RevokedGrant(Result, frozen=True, kw_only=True):
+    """A grant that its holder must release. `part` is its ticket or task; else it is empty.
+
+    `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
+    session is revoked, and must be closed.
+    """
+
+    kind: str
+    name: str
+    token: int
+    reason: str | None = None
+    part: str
+    force: bool
+
+
+class SessionView(Result, frozen=True, kw_only=True):
+    """One session: what it holds in order of grant, and what it waits for in order of arrival.
+
+    Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
+    `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
+    `revoked`: the grants that the session must release before it can be renewed; only the first ones if
+    there are more than a page has.
+    """
+
+    session: str
+    name: str | None = None
+    meta: Any
+    ttl_ms: int
+    expires_in_ms: int
+    token: int
+    holds: list[SessionHold]
+    waits: list[SessionWait]
+    holds_revision: int
+    next: str | None = None
+    more_holds: int = 0
+    more_waits: int = 0
+    revoked: list[RevokedGrant] = []
+
+
+class GrantedLock(Result, frozen=True, kw_only=True):
+    """One of several locks."""
+
+    name: str
+    token: int
+    mode: str
+
+
+class LocksGranted(Result, frozen=True, kw_only=True):
+    """The session holds all of the locks, listed by name."""
+
+    locks: list[GrantedLock]
+    session: str
+
+
+class LockGranted(Result, frozen=True, kw_only=True):
+    """The session holds the lock under this fencing token."""
+
+    name: str
+    session: str
+    token: int
+    mode: str
+
+
+class TokenChecked(Result, frozen=True, kw_only=True):
+    """`valid`: a current grant has the token. `current_token`: of the newest current grant."""
+
+    valid: bool
+    current_token: int | None = None
+
+
+class LockHolder(Result, frozen=True, kw_only=True):
+    """One holder."""
+
+    session: str
+    token: int
+    mode: str
+    held_for_ms: int
+    note: str | None = None
+
+
+class LockWaiter(Result, frozen=True, kw_only=True):
+    """One request in the queue. It is withdrawn after `expires_in_ms`.
+
+    `advice`, with `explain=true`: what must happen before it is granted.
+    """
+
+    session: str
+    mode: str
+    priority: int
+    position: int
+    waited_ms: int
+    expires_in_ms: int
+    note: str | None = None
+    advice: str | None = None
+
+
+class LockView(Result, frozen=True, kw_only=True):
+    """One lock: its holders in order of grant, its waiters in order of the queue.
+
+    `mode` is null if the lock is free.
+    `more_holders`: number of holders after the first 10,000 or `entries`, which are not listed.
+    """
+
+    name: str
+    mode: str | None = None
+    holders: list[LockHolder]
+    waiters: list[LockWaiter]
+    queue_length: int
+    current_token: int | None = None
+    more_holders: int = 0
+
+
+class SemaphoreSet(Result, frozen=True, kw_only=True):
+    """The semaphore has this limit.
+
+    `held`, `free` and `queue_length` are as of the change. Waiters that fit now are granted in the
+    same step.
+    """
+
+    name: str
+    limit: int
+    created: bool
+    previous_limit: int | None = None
+    held: int
+    holder_count: int
+    queue_length: int
+    resized: bool
+    free: int
+
+
+class UnitsGranted(Result, frozen=True, kw_only=True):
+    """The session holds these units under a fencing token of their own."""
+
+    name: str
+    session: str
+    token: int
+    units: int
+
+
+class SemaphoreHolder(Result, frozen=True, kw_only=True):
+    """One grant."""
+
+    session: str
+    token: int
+    units: int
+    held_for_ms: int
+    note: str | None = None
+
+
+class SemaphoreWaiter(Result, frozen=True, kw_only=True):
+    """One request in the queue. It is withdrawn after `expires_in_ms`."""
+
+    session: str
+    units: int
+    priority: int
+    position: int
+    waited_ms: int
+    expires_in_ms: int
+    note: str | None = None
+
+
+class SemaphoreView(Result, frozen=True, kw_only=True):
+    """One semaphore: its holders in order of grant, its waiters in order of the queue.
+
+    `held` may exceed `limit` after the limit was lowered.
+    `more_holders`: number of holders after the first 10,000, which are not listed.
+    """
+
+    name: str
+    limit: int
+    held: int
+    free: int
+    holders: list[SemaphoreHolder]
+    waiters: list[SemaphoreWaiter]
+    queue_length: int
+    current_token: int | None = None
+    more_holders: int = 0
+
+
+class TicketIssued(Result, frozen=True, kw_only=True):
+    """The session is the issuer of the ticket under `token`.
+
+    `taken_from` is the session that had issued it before, `claimant` the one that holds it.
+    """
+
+    name: str
+    ticket: str
+    session: str
+    token: int
+    created: bool
+    taken_from: str | None = None
+    claimant: str | None = None
+
+
+class TicketClaimed(Result, frozen=True, kw_only=True):
+    """The session holds the ticket under `token`; `data` is from its issuer."""
+
+    name: str
+    ticket: str
+    session: str
+    token: int
+    issuer: str
+    data: Any
+
+
+class TicketView(Result, frozen=True, kw_only=True):
+    """One ticket: `token` is of its issue, `claim_token` of its claim.
+
+    The members of the claim are null while the ticket is free. `data_bytes` is the length of the
+    data. A response with many tickets omits `data` above a total size: request the ticket alone.
+    """
+
+    ticket: str
+    issuer: str
+    token: int
+    issued_for_ms: int
+    data: Any
+    data_bytes: int | None = None
+    claimant: str | None = None
+    claim_token: int | None = None
+    held_for_ms: int | None = None
+
+
+class ClaimWaiter(Result, frozen=True, kw_only=True):
+    """One request in the queue, for any ticket or a certain one.
+
+    `position` counts from 1, among the requests for the same ticket. The request is withdrawn after
+    `expires_in_ms`.
+    """
+
+    session: str
+    ticket: str | None = None
+    position: int
+    waited_ms: int
+    expires_in_ms: int
+
+
+class ResourceView(Result, frozen=True, kw_only=True):
+    """One resource: its tickets in order of their first issue, its waiters in order of arrival."""
+
+    name: str
+    tickets: list[TicketView]
+    waiters: list[ClaimWaiter]
+    ticket_count: int
+    free_count: int
+    queue_length: int
+
+
+class FifoCreated(Result, frozen=True, kw_only=True):
+    """The FIFO queue has these settings. A timeout of 0 means none."""
+
+    fifo: str
+    wait_timeout_ms: int
+    accept_timeout_ms: int
+    done_timeout_ms: int
+    unused_destroy_timeout_ms: int
+    allow_overrides: bool
+
+
+class FifoJoined(Result, frozen=True, kw_only=True):
+    """The ticket is in the queue; the one at `position` 1 has its turn.
+
+    `eta_ms` is the estimated time until its turn, from the last `eta_samples` turns; null if there
+    were none.
+    """
+
+    fifo: str
+    ticket: str
+    state: str
+    position: int
+    eta_ms: int | None = None
+    eta_samples: int
+    ahead: int
+
+
+class TurnAccepted(Result, frozen=True, kw_only=True):
+    """It is the ticket's turn; `token` is its fencing token."""
+
+    fifo: str
+    ticket: str
+    token: int
+    state: str
+
+
+class FifoTicketView(Result, frozen=True, kw_only=True):
+    """One ticket. `token` is present once its turn is accepted.
+
+    `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if
+    it has no timeout. `waiters` is the number of requests that wait for its turn.
+    """
+
+    fifo: str
+    ticket: str
+    state: str
+    position: int
+    ahead: int
+    eta_ms: int | None = None
+    eta_samples: int
+    waiters: int
+    age_ms: int
+    in_state_for_ms: int
+    ends_in_ms: int | None = None
+    token: int | None = None
+
+
+class HoldTimes(Result, frozen=True, kw_only=True):
+    """How long turns last from acceptance to end; null before the first.
+
+    Later turns count more in `mean_ms`. 90% of the last turns were not longer than `p90_ms`.
+    """
+
+    count: int
+    mean_ms: int | None = None
+    p90_ms: int | None = None
+
+
+class FifoView(Result, frozen=True, kw_only=True):
+    """One FIFO queue with a page of its tickets, in order; pass `next` as `after` to get the next."""
+
+    fifo: str
+    wait_timeout_ms: int
+    accept_timeout_ms: int
+    done_timeout_ms: int
+    unused_destroy_timeout_ms: int
+    allow_overrides: bool
+    length: int
+    hold_times: HoldTimes
+    destroyed_in_ms: int | None = None
+    tickets: list[FifoTicketView] = []
+    next: str | None = None
+
+
+class RoomSet(Result, frozen=True, kw_only=True):
+    """The waiting room has these settings.
+
+    `room_token` differs from that of a deleted room of the same name.
+    """
+
+    room: str
+    window_size: int
+    window_interval_ms: int
+    active_windows: int
+    room_token: int
+
+
+class RoomJoined(Result, frozen=True, kw_only=True):
+    """A place in the queue.
+
+    `token` is the pass, a signed JWT: send it to get the status. `ahead` counts the visitors who
+    wait before this one, `eta_ms` is the estimated time until it is admitted.
+    """
+
+    room: str
+    position: int
+    status: str
+    ahead: int
+    eta_ms: int
+    token: str
+
+
+class PlaceView(Result, frozen=True, kw_only=True):
+    """The status of a place. `ahead` counts the visitors who wait before this one."""
+
+    position: int
+    status: str
+    ahead: int
+    eta_ms: int
+
+
+class RoomView(Result, frozen=True, kw_only=True):
+    """One waiting room: its settings, and the number of visitors by status.
+
+    `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once.
+    `next_slide_in_ms` is the time until the next admission; null if no visitor waits.
+    """
+
+    room: str
+    window_size: int
+    window_interval_ms: int
+    active_windows: int
+    room_token: int
+    joined: int
+    waiting: int
+    active: int
+    expired: int
+    window_end: int
+    next_slide_in_ms: int | None = None
+
+
+class JobPut(Result, frozen=True, kw_only=True):
+    """The job is in its tube, or already reserved by a waiting worker."""
+
+    job: int
+    tube: str
+    state: str
+
+
+class DeadLetter(TypedDict):
+    """The tube that the job is moved to after `after` failed attempts."""
+
+    tube: str
+    after: int
+
+
+class Reservation(Result, frozen=True, kw_only=True):
+    """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
+
+    `attempt` counts the reservations of the job, including this one. `failures` counts its failed
+    attempts.
+    """
+
+    job: int
+    tube: str
+    body: Any
+    token: int
+    ttr_ms: int
+    priority: int
+    attempt: int
+    key: str | None = None
+    failures: int
+    dead_letter: DeadLetter | None = None
+
+
+class Reserved(Result, frozen=True, kw_only=True):
+    """The reserved jobs, in order; none if no job became ready in time."""
+
+    jobs: list[Reservation]
+
+
+class Touched(Result, frozen=True, kw_only=True):
+    """The reservation ends after `expires_in_ms` unless it is touched again."""
+
+    job: int
+    tube: str
+    expires_in_ms: int
+    state: str
+
+
+class Cancelled(Result, frozen=True, kw_only=True):
+    """`cancelled`: the job was not reserved, and never will be.
+
+    Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not
+    exist. `job` is null if no job has the key.
+    """
+
+    job: int | None = None
+    cancelled: bool
+    state: str
+    expires_in_ms: int | None = None
+
+
+class TubeKicked(Result, frozen=True, kw_only=True):
+    """`kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried."""
+
+    tube: str
+    kicked: int
+    left: int
+
+
+class TubePurged(Result, frozen=True, kw_only=True):
+    """`purged` jobs were deleted; repeat the request if some are `left`."""
+
+    tube: str
+    purged: int
+    left: int
+
+
+class TubeView(Result, frozen=True, kw_only=True):
+    """One tube. A tube without jobs, waiters and pause loses its counters.
+
+    `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
+    `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
+    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: age of the oldest
+    ready job, among those of the eight most urgent priorities.
+    """
+
+    tube: str
+    ready: int
+    delayed: int
+    reserved: int
+    buried: int
+    urgent: int
+    waiting: int
+    total_jobs: int
+    deletes: int
+    pauses: int
+    paused_for_ms: int
+    resumes_in_ms: int
+    oldest_wait_ms: int | None = None
+    dead: int | None = None
+    oldest_ready_ms: int | None = None
+    paused: bool
+
+
+class TasksPut(Result, frozen=True, kw_only=True):
+    """The number of tasks by what changed; `total` is the number of tasks in the pool now."""
+
+    pool: str
+    added: int
+    updated: int
+    unchanged: int
+    removed: int
+    total: int
+
+
+class AssignedTask(Result, frozen=True, kw_only=True):
+    """A task that the session holds.
+
+    `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from
+    1. `failures`: number of failed attempts before.
+    """
+
+    id: str
+    data: Any
+    token: int
+    slot_ms: int | None = None
+    attempt: int
+    failures: int
+
+
+class TaskToken(Result, frozen=True, kw_only=True):
+    """A task and the token under which it was held."""
+
+    id: str
+    token: int
+
+
+class Worked(Result, frozen=True, kw_only=True):
+    """All tasks that the session holds in the pool, in order of grant.
+
+    `share`: its fair share. The session must stop the tasks in `given_back`: they were removed, or
+    are for other workers.
+    """
+
+    pool: str
+    session: str
+    share: int
+    tasks: list[AssignedTask]
+    given_back: list[TaskToken]
+
+
+class RefusedTask(Result, frozen=True, kw_only=True):
+    """A task that was refused. `current_token` is that of its newest grant, or null."""
+
+    id: str
+    code: str
+    current_token: int | None = None
+
+
+class TasksFinished(Result, frozen=True, kw_only=True):
+    """The ids of the finished tasks, and the refused ones."""
+
+    finished: list[str]
+    refused: list[RefusedTask]
+
+
+class TasksReleased(Result, frozen=True, kw_only=True):
+    """The ids of the released tasks, and the refused ones."""
+
+    released: list[str]
+    refused: list[RefusedTask]
+
+
+class TaskRan(Result, frozen=True, kw_only=True):
+    """The run was started, buffered until the current one ends, or skipped."""
+
+    run: str
+
+
+class RunView(Result, frozen=True, kw_only=True):
+    """One run of a task, scheduled for `slot_ms`.
+
+    A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
+    schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
+    counts the grants, `failures` those that failed.
+    """
+
+    state: str
+    slot_ms: int | None = None
+    holder: str | None = None
+    token: int | None = None
+    held_for_ms: int | None = None
+    delayed_for_ms: int | None = None
+    attempts: int
+    failures: int
+
+
+class ScheduleView(Result, frozen=True, kw_only=True):
+    """A schedule, with durations in milliseconds."""
+
+    every_ms: int | None = None
+    start_ms: int | None = None
+    cron: str | None = None
+    timezone: str | None = None
+    overlap: str
+    catchup_window_ms: int
+    jitter_ms: int
+    paused: bool
+
+
+class LastError(Result, frozen=True, kw_only=True):
+    """The last failed attempt.
+
+    `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried`
+    by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session.
+    `at_ms`: when, in milliseconds since 1970.
+    """
+
+    type: str
+    message: str
+    worker: str | None = None
+    at_ms: int
+
+
+class LastRun(Result, frozen=True, kw_only=True):
+    """The last attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
+
+    `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
+    `worker`: the name or id of the session.
+    """
+
+    result: str
+    worker: str
+    ended_at_ms: int
+    duration_ms: int
+
+
+class TaskView(Result, frozen=True, kw_only=True):
+    """One task with its runs, oldest first.
+
+    `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and
+    `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
+    no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
+    for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
+    the pool that can do the task.
+    """
+
+    id: str
+    state: str
+    data: Any
+    holder: str | None = None
+    token: int | None = None
+    held_for_ms: int | None = None
+    runs: list[RunView]
+    schedule: ScheduleView | None = None
+    next_slot_ms: int | None = None
+    next_due_ms: int | None = None
+    buffered_slot_ms: int | None = None
+    fired: int
+    skipped: int
+    missed: int
+    attempts: int
+    failures: int
+    max_failures: int
+    last_error: LastError | None = None
+    worker_count: int
+    last_run: LastRun | None = None
+
+
+class PoolSession(Result, frozen=True, kw_only=True):
+    """A session that works in the pool: the number of tasks that it holds, and its fair share."""
+
+    session: str
+    held: int
+    share: int
+    joined_for_ms: int
+    waiting: bool
+
+
+class PoolView(Result, frozen=True, kw_only=True):
+    """One pool with its sessions, in order of joining, and a page of its tasks, by id."""
+
+    pool: str
+    cap: int | None = None
+    give_back: bool
+    task_count: int
+    run_count: int
+    free_count: int
+    delayed_count: int
+    failed_count: int
+    share: int
+    sessions: list[PoolSession]
+    tasks: list[TaskView]
+    next: str | None = None
+
+
+class BarrierEntered(Result, frozen=True, kw_only=True):
+    """All sessions are there, and have entered. Each has a fencing token of its own."""
+
+    name: str
+    session: str
+    token: int
+    size: int
+
+
+class BarrierLeft(Result, frozen=True, kw_only=True):
+    """The session has left; `remaining` sessions are still inside."""
+
+    remaining: int
+
+
+class BarrierMember(Result, frozen=True, kw_only=True):
+    """A session of the current round."""
+
+    session: str
+    token: int
+    entered_for_ms: int
+    has_left: bool
+
+
+class BarrierWaiter(Result, frozen=True, kw_only=True):
+    """A session that waits to enter. Its request is withdrawn after `expires_in_ms`."""
+
+    session: str
+    waited_ms: int
+    expires_in_ms: int
+
+
+class BarrierView(Result, frozen=True, kw_only=True):
+    """One barrier: the sessions of the current round, and those that wait, by arrival."""
+
+    name: str
+    size: int
+    inside: int
+    members: list[BarrierMember]
+    waiters: list[BarrierWaiter]
+
+
+class BlockerView(Result, frozen=True, kw_only=True):
+    """A holder, or a waiter that is ahead. `session` is null for clients without a session.
+
+    `since_ms_ago`: time since its grant, or since it waits. `session_expires_in_ms`: time until its
+    session expires unless it is renewed. `note`: what a holder holds it for.
+    """
+
+    session: str | None = None
+    token: int | None = None
+    position: int | None = None
+    since_ms_ago: int
+    session_expires_in_ms: int | None = None
+    note: str | None = None
+
+
+class ExplainedWait(Result, frozen=True, kw_only=True):
+    """An object that the session wants, and what blocks it.
+
+    `holds`: the session already holds it, or a part of it. `granted_when`: `now` if a request would be
+    granted; `all_gone` after all blockers have left; `some_gone` after some holders have left; `later`
+    if something else has to happen first (a job is put, a pause ends, a limit is raised); `never` if the
+    object does not exist. `advice` has the details.
+    `free_in_ms`: time until all holders have expired if none of their sessions is renewed; null if this
+    is unknown.
+    """
+
+    want: str
+    kind: str
+    name: str
+    waits: bool
+    holds: bool
+    position: int
+    waited_ms: int | None = None
+    wait_ends_in_ms: int | None = None
+    holders: list[BlockerView]
+    ahead: list[BlockerView]
+    shown_all: bool
+    granted_when: str
+    free_in_ms: int | None = None
+    advice: str
+
+
+class DeadlockStep(Result, frozen=True, kw_only=True):
+    """`session` waits for `want`, and `blocked_by` holds it or waits ahead.
+
+    The name in `want` is … if the client may not read it.
+    """
+
+    session: str
+    want: str
+    blocked_by: str
+
+
+class Deadlock(Result, frozen=True, kw_only=True):
+    """Sessions that wait for each other.
+
+    `likely`: all sessions that could release the objects are waiting. Only another thread of one of
+    them can still release something.
+    """
+
+    likely: bool
+    sessions: list[str]
+    circle: list[DeadlockStep]
+    advice: str
+
+
+class Explained(Result, frozen=True, kw_only=True):
+    """What the session waits for, or the requested object, and a deadlock if there is one.
+
+    `looked_at`: number of sessions examined for deadlocks; `complete`: no limit was reached.
+    """
+
+    session: str
+    wants: list[ExplainedWait]
+    deadlock: Deadlock | None = None
+    looked_at: int
+    complete: bool
+
+
+class Storage(Result, frozen=True, kw_only=True):
+    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970."""
+
+    disk_bytes: int
+    disk_free_bytes: int
+    log_bytes: int
+    snapshot_bytes: int | None = None
+    snapshot_at_ms: int | None = None
+
+
+class NodeView(Result, frozen=True, kw_only=True):
+    """One node, as seen by the node that responds.
+
+    `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries
+    that it has not applied. `last_heard_ms` is the time since its last message, or null.
+    `newest_level` is the newest feature level that its version reads; null if it has not reported
+    recently. A node that is `diverged` has a wrong state, and does not serve requests.
+
+    `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
+    member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the
+    node that is removed when this one is a voter.
+
+    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
+    backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
+    `expired_certificates` names their settings. These and `storage` are as last reported.
+    """
+
+    id: str
+    http: str
+    state: str
+    applied: int
+    lag: int
+    connected: bool
+    last_heard_ms: int | None = None
+    digest: str
+    version: str
+    fronts: dict[str, str]
+    newest_level: int | None = None
+    diverged: bool
+    member: str
+    address: str
+    replaces: str | None = None
+    memory: float | None = None
+    storage: Storage | None = None
+    backup_at_ms: int | None = None
+    access: bool | None = None
+    expired_certificates: list[str] = []
+
+
+class ClusterView(Result, frozen=True, kw_only=True):
+    """The cluster, as seen by `node`. `leader` is null if it is unknown.
+
+    Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the
+    cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
+    to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
+    unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
+    reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
+    the last connection with an unreachable member was refused, if it was.
+    """
+
+    cluster: str
+    cluster_id: str | None = None
+    node: str
+    leader: str | None = None
+    role: str
+    term: int
+    commit: int
+    applied: int
+    digest: str
+    ready: bool
+    why_not_ready: str | None = None
+    level: int
+    voters: list[str] = []
+    failures_tolerated: int | None = None
+    missing_connections: list[list[str]] = []
+    refusals: dict[str, str] = {}
+    nodes: list[NodeView]
+
+
+class LeaderView(Result, frozen=True, kw_only=True):
+    """The leader after the transfer, as seen by this node."""
+
+    leader: str | None = None
+    term: int
+
+
+class BatchResult(Result, frozen=True, kw_only=True):
+    """Status and body of the response to one command."""
+
+    status: int
+    body: Any
+
+
+class BatchDone(Result, frozen=True, kw_only=True):
+    """The commands were executed. `answers` are in their order."""
+
+    answers: list[BatchResult]

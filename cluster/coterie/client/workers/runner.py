@@ -1,0 +1,414 @@
+"""Runners: process a share of the tasks of a pool.
+
+    runner = client.runner("reports", concurrency=4)
+
+    @runner.task
+    async def do(task):
+        write_report(task.id, task.token)    # returns: finished; raises: retried later
+
+    await runner.run()                       # until cancelled or `stop`
+
+The cluster assigns the tasks. A task whose function raises an exception is released, and assigned again
+after a pause, to any runner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, ClassVar, TypeVar, overload
+
+from coterie.api.schema.durations import Length, ms_of, spell
+from coterie.client.leases.held import Attempt, Grant
+from coterie.client.leases.renewer import LeaseRenewer, call_safely
+from coterie.client.leases.session import SESSION_ENDED, SessionLease
+from coterie.client.refusals import NotFound, PoolNotFound, Revoked
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import failure_of, payload_in
+from coterie.client.rpc.requests import ApiRequest, Operation
+from coterie.client.rpc.responses import AssignedTask, TaskToken
+from coterie.client.session import Session
+from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
+from coterie.client.workers.service import GRACE, Handler, first_of
+from coterie.errors import CoterieError, LockLost, Refused
+
+# How long one request waits for tasks.
+WAIT_MS = 10_000
+RELEASE_TIMEOUT_MS = 3_000
+PAUSE_MS = 500
+RETRY_MS_MAX = 300_000
+
+F = TypeVar("F", bound=Handler[Any])
+
+
+class Task(Attempt):
+    """An attempt at a task.
+
+    Attributes:
+        id: id of the task.
+        pool: name of its pool.
+        session: the session that holds the task.
+        data: data of the task.
+        slot_ms: scheduled time in ms since 1970, or None if the task has no schedule.
+
+    Examples:
+        >>> counts = await client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
+        >>> runner = client.runner("imports")
+        >>> @runner.task
+        ... async def load(task):
+        ...     print(task.id, task.data, task.attempt)
+        ...     runner.stop()
+        >>> await runner.run()
+        orders s3://in/7 1
+    """
+
+    kind: ClassVar[str] = "task"
+
+    def __init__(self, session: Session, lease: SessionLease, pool: str, assignment: AssignedTask):
+        super().__init__(assignment.id)
+        self.session = session
+        self._lease = lease
+        self._assignment = assignment
+        self.pool = pool
+        self.id: str = assignment.id
+        self.data: Any = payload_in(assignment.data)
+        self.slot_ms: int | None = assignment.slot_ms
+        self.attempt: int = assignment.attempt
+        self.failures: int = assignment.failures
+        self._grant = Grant(assignment.token)
+        lease.held.add(self)
+
+    def __str__(self) -> str:
+        return f"task {self.id} of {self.pool}"
+
+    @property
+    def _renewer(self) -> LeaseRenewer:
+        return self._lease.renewer
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
+        return self._renewer.is_exclusive
+
+    async def done(self) -> None:
+        """Finish the task.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... async def load(task):
+            ...     runner.stop()
+            ...     await task.done()
+            ...     print(task.state)
+            >>> await runner.run()
+            free
+        """
+        await self._end(operations.finish_tasks)
+
+    async def release(
+        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
+    ) -> None:
+        """Release the task for another attempt, by any runner.
+
+        Args:
+            delay: time until the next attempt.
+            error: the error if the attempt has failed. It is counted and shown.
+            final: with an error: no further attempt, until the task is run manually or put again.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... async def load(task):
+            ...     runner.stop()
+            ...     await task.release(delay="10m")
+            >>> await runner.run()
+            >>> await client.pool("imports").task("orders")
+            TaskView(id='orders', state='delayed', ...)
+        """
+        await self._end(
+            operations.release_tasks,
+            delay_ms=ms_of(delay, "delay"),
+            error=failure_of(error),
+            final=None if error is None else final,
+        )
+
+    def _take_away(self) -> None:
+        """Mark it as lost, because the cluster does not assign it to the session any more."""
+        if self._grant is not None:
+            self._compare(self._grant, {})
+
+    async def _end(self, operation: Operation[Any], **fields: object) -> None:
+        self._raise_if_lost()
+        # From now on, it is not a loss if the session does not hold the task any more.
+        grant, self._grant = self._grant, None
+        if grant is None:
+            raise RuntimeError(f"{self} has ended already")
+        if self._scope is not None:
+            self._scope.disarm()
+        tasks = [{"id": self.id, "token": grant.token}]
+        refused = await self._refused(
+            operation(self.pool, session=self.session.id, tasks=tasks, **fields)
+        )
+        if refused:
+            detail = f'task "{self.id}" (token {grant.token}) was lost: {refused[0]}'
+            LOG.warning("%s", detail)
+            raise LockLost(detail, kind=self.kind, name=self.id, token=grant.token)
+
+    async def _refused(self, request: ApiRequest[Any]) -> list[str]:
+        """Send a request until there is a response or the session is lost; return why it was refused.
+
+        No other runner gets the task before that.
+        """
+        while True:
+            limit_ms = max(1_000, self.session.left_ms)
+            try:
+                ended = await self._lease.connection.send(request, timeout_ms=limit_ms)
+            except Refused as error:
+                if error.code in SESSION_ENDED or isinstance(error, NotFound):
+                    return [error.detail]
+                raise
+            except CoterieError:
+                self._renewer.demand()
+            else:
+                return [refused.code for refused in ended.refused]
+
+
+class Runner(AttemptService):
+    """Gets its share of a pool's tasks, and calls a function with each.
+
+    Examples:
+        >>> counts = await client.pool("imports").put(["orders"])
+        >>> runner = client.runner("imports", concurrency=4)
+        >>> @runner.task
+        ... async def load(task):
+        ...     print(task.id)
+        ...     runner.stop()
+        >>> await runner.run()
+        orders
+    """
+
+    def __init__(
+        self,
+        new_lease: Callable[..., SessionLease],
+        pool: str,
+        *,
+        concurrency: int = 1,
+        ttl: Length = "30s",
+        name: str | None = None,
+        retry: Length = "1s",
+        tick: Length = "1s",
+        max_failures: int | None = MAX_FAILURES,
+        max_run_time: Length | None = None,
+        on_error: Callable[[Task | None, Exception], object] | None = None,
+    ):
+        super().__init__(
+            f"runner of {pool}",
+            concurrency=concurrency,
+            retry=retry,
+            retry_ms_max=RETRY_MS_MAX,
+            max_failures=max_failures,
+            max_run_time=max_run_time,
+        )
+        self._new_lease = new_lease
+        self._pool = pool
+        self._ttl_ms = ms_of(ttl, "ttl")
+        self._session_name = name
+        self._tick_ms = max(1, ms_of(tick, "tick"))
+        self._on_error = on_error
+        self._by_id: dict[str, Handler[Any]] = {}
+        self._for_all: Handler[Any] | None = None
+        # Tasks assigned to the session, and their attempts, by token.
+        self._assigned: dict[int, tuple[Task, asyncio.Task[None]]] = {}
+
+    @overload
+    def task(self, do: F, /) -> F: ...
+    @overload
+    def task(self, do: str, /) -> Callable[[F], F]: ...
+    def task(self, do: F | str, /) -> F | Callable[[F], F]:
+        """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one.
+
+        Examples:
+            >>> runner = client.runner("reports")
+            >>> @runner.task("weekly")
+            ... async def weekly(task):
+            ...     print("report for", task.slot_ms)
+        """
+        if not isinstance(do, str):
+            self._for_all = do
+            return do
+        id_ = do
+
+        def register(function: F) -> F:
+            self._by_id[id_] = function
+            return function
+
+        return register
+
+    async def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+        """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
+
+        If the session is lost, the functions in progress are cancelled, and a new session is opened. If this
+        task is cancelled, the functions are cancelled as well, and their tasks are released.
+
+        Args:
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
+                ends the grace time.
+            grace: time that functions have after a signal, before their tasks are released.
+
+        Raises:
+            Refused: the cluster has refused a request for good.
+
+        Examples:
+            >>> counts = await client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... async def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> await runner.run()
+            orders
+        """
+        if self._for_all is None and not self._by_id:
+            raise RuntimeError("there is no function for the tasks; use @runner.task")
+        async with self._running(signals, grace):
+            while not self._stopping.is_set():
+                try:
+                    await self._run_once()
+                except CoterieError as error:
+                    if isinstance(error, Refused) and not (
+                        error.retryable or error.code in SESSION_ENDED
+                    ):
+                        raise
+                    if not isinstance(error, LockLost):
+                        self._log_trouble(error)
+                    self._report(None, error)
+                    await self._unless_stopping(asyncio.sleep(PAUSE_MS / 1_000))
+
+    async def _run_once(self) -> None:
+        """Process tasks with one session."""
+        lease = self._new_lease(ttl=self._ttl_ms / 1_000, name=self._session_name)
+        async with Session(lease) as session:
+            self._assigned.clear()
+            try:
+                while not self._stopping.is_set():
+                    await self._unless_stopping(self._update(session, lease))
+                    session.demand()
+                # The session is renewed until the functions in progress have ended.
+                await self._finish_calls()
+            finally:
+                await self._end_calls()
+                await self._leave(lease)
+
+    async def _update(self, session: Session, lease: SessionLease) -> None:
+        """Ask for the assigned tasks, start new ones, and wait until there may be more."""
+        if len(self._abandoned) < self._concurrency:
+            try:
+                tasks, given_back = await self._work(lease)
+                await self._release_stopped(lease, given_back)
+            except PoolNotFound as error:
+                # The pool is created when the first tasks are put.
+                self._report(None, error)
+            except CoterieError as error:
+                if isinstance(error, Refused) and (
+                    error.code in SESSION_ENDED or not error.retryable
+                ):
+                    raise
+                # Functions in progress continue as long as the session is not lost.
+                self._log_trouble(error)
+                self._report(None, error)
+            else:
+                self._log_recovery()
+                self._assign(session, lease, tasks)
+                if not self._calls:
+                    return
+        if busy := self._busy:
+            await first_of(busy, self._tick_ms / 1_000)
+        else:
+            await asyncio.sleep(self._tick_ms / 1_000)
+
+    async def _work(self, session: SessionLease) -> tuple[list[AssignedTask], list[TaskToken]]:
+        """Return the tasks of the session, and those that it has to give back."""
+        # Repeating the request returns the same tasks.
+        request = operations.take_tasks(
+            self._pool,
+            session=session.id,
+            limit=self._concurrency - len(self._abandoned),
+            # Do not wait while tasks are in progress.
+            wait_ms=0 if self._calls else WAIT_MS,
+            confirm=True,
+            only=sorted(self._by_id) if self._for_all is None else None,
+        ).without_key()
+        try:
+            work = await session.connection.send(request)
+        except Revoked as error:
+            session.on_refusal(error, self._tick_ms)
+            session.renewer.demand()
+            # The other tasks continue, as long as the revoked ones are released in time.
+            held = [task._assignment for task, _ in self._assigned.values() if task.state != "free"]
+            return held, [TaskToken(id=each["part"], token=each["token"]) for each in error.grants]
+        return work.tasks, work.given_back
+
+    async def _release_stopped(self, session: SessionLease, given_back: list[TaskToken]) -> None:
+        """Release tasks that the cluster took away and whose functions have ended."""
+        stopped = [
+            {"id": task.id, "token": task.token}
+            for task in given_back
+            if task.token not in self._assigned or self._assigned[task.token][1].done()
+        ]
+        if stopped:
+            await session.connection.call(
+                operations.release_tasks(self._pool, session=session.id, tasks=stopped)
+            )
+
+    def _assign(self, session: Session, lease: SessionLease, tasks: list[AssignedTask]) -> None:
+        """Start new tasks, and stop those that were taken away."""
+        tokens = {task.token for task in tasks}
+        for token in self._assigned.keys() - tokens:
+            task, attempt = self._assigned[token]
+            if attempt.done():
+                del self._assigned[token]
+            else:
+                task._take_away()
+        for assignment in tasks:
+            if assignment.token not in self._assigned:
+                task = Task(session, lease, self._pool, assignment)
+                function = self._by_id.get(task.id, self._for_all)
+                assert function is not None, "the request names the tasks with functions"
+                attempt = self._start_call(self._attempt(task, function))
+                self._assigned[assignment.token] = task, attempt
+
+    async def _failed(self, held: Task, error: Exception) -> None:
+        self._report(held, error)
+        if held.state == "free":
+            self._log_failure(held, error, "its function had ended the task")
+            return
+        is_last, pause_ms = self._is_last(held), self._retry_pause_ms(held)
+        result = f"retried in {spell(pause_ms)} or later"
+        if is_last:
+            result = f"given up after {held.failures + 1} failures"
+        self._log_failure(held, error, result)
+        await held.release(delay=pause_ms / 1_000, error=error, final=is_last)
+
+    def _lost(self, held: Task, loss: LockLost) -> None:
+        # The loss of the session is reported once, not for each task.
+        if held.session.state != "lost":
+            self._report(held, loss)
+
+    async def _leave(self, session: SessionLease) -> None:
+        """Release all unfinished tasks."""
+        if session.state not in {"held", "grace"}:
+            return
+        request = operations.leave_pool(self._pool, session=session.id)
+        try:
+            await session.connection.call(request, timeout_ms=RELEASE_TIMEOUT_MS)
+        except CoterieError:
+            # The end of the session releases them as well.
+            return
+
+    def _report(self, task: Task | None, error: Exception) -> None:
+        if self._on_error is not None:
+            loop = asyncio.get_running_loop()
+            call_safely(loop, "on_error", self._on_error, task, error)
