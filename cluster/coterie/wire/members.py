@@ -36,7 +36,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     first_start: Count = 0
 
 
-class FormerPlace(msgspec.Struct, frozen=True, array_like=True):
+class FormerAddress(msgspec.Struct, frozen=True, array_like=True):
     """An address that a data folder had before its node was removed, replaced or moved.
 
     An old copy of the folder may be started there.
@@ -55,14 +55,14 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
         nodes: by name.
         removed: identities of the latest nodes that were removed; peers refuse them.
         last_start: the highest `first_start` so far.
-        former: the latest places that members have left. A leader of release 0.2.0 drops them.
+        former: the latest addresses that members have left. A leader of release 0.2.0 drops them.
     """
 
     cluster_id: Annotated[str, msgspec.Meta(max_length=128)]
     nodes: dict[NodeName, Member]
     removed: tuple[Text, ...] = ()
     last_start: Count = 0
-    former: tuple[FormerPlace, ...] = ()
+    former: tuple[FormerAddress, ...] = ()
 
     @property
     def voters(self) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_UNUSED
-from coterie.machine.kernel.primitive import Record, Table, Weighed, row_of
+from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.fifos.holds import HoldStatistics
 from coterie.machine.primitives.fifos.turns import Fifo, FifoTicket
@@ -39,8 +39,8 @@ class FifoRecord(Record):
 class TicketRecord(Record):
     """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
 
-    name: str
-    ticket: str
+    fifo: str
+    id: str
     number: int
     taken_ms: int
     wait_timeout_ms: int
@@ -54,7 +54,8 @@ class TicketRecord(Record):
     arrival: int
 
 
-_row_of_fifo = row_of(FifoRecord, holds="holds.count", scaled="holds.scaled", recent="holds.recent")
+_FIFO = Layout(FifoRecord, Fifo, derived=("entries", "queue"))
+_TICKET = Layout(TicketRecord, FifoTicket, derived=("timer", "entry"))
 
 
 @dataclass
@@ -72,9 +73,10 @@ class FifoRows:
             Table("fifo tickets", TicketRecord, self._dump_tickets, self._load_tickets),
         )
 
-    def _dump_fifos(self) -> Weighed:
+    def _dump_fifos(self) -> WeightedRows:
         for fifo in self.fifos.values():
-            yield 2, _row_of_fifo(fifo)
+            holds = fifo.holds
+            yield 2, _FIFO.dump(fifo, holds=holds.count, scaled=holds.scaled, recent=holds.recent)
 
     def _load_fifos(self, records: Iterable[FifoRecord], restoring: Restoring) -> None:
         numbers: set[int] = set()
@@ -82,18 +84,8 @@ class FifoRows:
             restoring.token(record.number)
             must(record.number not in numbers, "two fifos have the same number")
             numbers.add(record.number)
-            fifo = self.fifos[record.name] = Fifo(
-                record.name,
-                record.number,
-                record.wait_timeout_ms,
-                record.accept_timeout_ms,
-                record.done_timeout_ms,
-                record.unused_destroy_timeout_ms,
-                record.allow_overrides,
-                record.drops_tickets,
-                record.deadline_ms,
-                holds=HoldStatistics(record.holds, record.scaled, tuple(record.recent)),
-            )
+            holds = HoldStatistics(record.holds, record.scaled, tuple(record.recent))
+            fifo = self.fifos[record.name] = _FIFO.load(record, holds=holds)
             must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
             must(
                 min(record.holds, record.scaled, *record.recent) >= 0
@@ -105,33 +97,19 @@ class FifoRows:
                 must(fifo.deadline_ms >= 0, "a fifo has a negative deadline")
                 self.core.deadlines.arm(FIFO_UNUSED, fifo.number, fifo)
 
-    def _dump_tickets(self) -> Weighed:
-        for fifo in self.fifos.values():
+    def _dump_tickets(self) -> WeightedRows:
+        for name, fifo in self.fifos.items():
             for ticket in fifo.tickets():
-                timer, place = ticket.timer, ticket.place
-                row = [
-                    fifo.name,
-                    ticket.id,
-                    ticket.number,
-                    ticket.taken_ms,
-                    ticket.wait_timeout_ms,
-                    ticket.accept_timeout_ms,
-                    ticket.done_timeout_ms,
-                    ticket.state,
-                    ticket.since_ms,
-                    ticket.token,
-                    DISARMED if timer is None else timer.deadline_ms,
-                    ticket.receivers,
-                    0 if place is None else place.arrival,
-                ]
-                yield 1, row
+                deadline_ms = DISARMED if ticket.timer is None else ticket.timer.deadline_ms
+                arrival = 0 if ticket.entry is None else ticket.entry.arrival
+                yield 1, _TICKET.dump(ticket, fifo=name, deadline_ms=deadline_ms, arrival=arrival)
 
     def _load_tickets(self, records: Iterable[TicketRecord], restoring: Restoring) -> None:
         tokens: set[int] = set()
-        lines: dict[str, list[FifoTicket]] = {}
-        for record in in_order(records, "tickets", "name", "number"):
+        queues: dict[str, list[FifoTicket]] = {}
+        for record in in_order(records, "tickets", "fifo", "number"):
             restoring.token(record.number)
-            fifo, is_head = self.fifos[record.name], record.name not in lines
+            fifo, is_head = self.fifos[record.fifo], record.fifo not in queues
             timeouts_ms = (record.wait_timeout_ms, record.accept_timeout_ms, record.done_timeout_ms)
             must(min(timeouts_ms) >= 0, "a timeout of a ticket is negative")
             must(
@@ -139,18 +117,9 @@ class FifoRows:
                 "the state of a ticket is older than the ticket",
             )
             must(record.state in _STATES, "a ticket has an unknown state")
-            must(record.ticket not in self.tickets, "two tickets have the same id")
-            ticket = self.tickets[record.ticket] = FifoTicket(
-                fifo,
-                record.ticket,
-                record.number,
-                record.taken_ms,
-                record.since_ms,
-                *timeouts_ms,
-                _STATES[record.state],
-                record.token,
-                receivers=record.receivers,
-            )
+            must(record.id not in self.tickets, "two tickets have the same id")
+            ticket = _TICKET.load(record, fifo=fifo, state=_STATES[record.state])
+            self.tickets[ticket.id] = ticket
             must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
             must(
                 (ticket.receivers > 0) == (ticket.state == ACCEPTED),
@@ -169,11 +138,11 @@ class FifoRows:
             else:
                 has_turn = (record.token, record.deadline_ms) != (0, DISARMED)
                 must(not has_turn, "a waiting ticket has a turn")
-            lines.setdefault(record.name, []).append(ticket)
+            queues.setdefault(record.fifo, []).append(ticket)
             if record.arrival:
-                restoring.stand(fifo.stand(ticket, record.arrival))
-        for name, line in lines.items():
-            self.fifos[name].fill(line)
+                restoring.add_wait(fifo.add_wait(ticket, record.arrival))
+        for name, queue in queues.items():
+            self.fifos[name].fill(queue)
         for fifo in self.fifos.values():
             must(
                 fifo.deadline_ms != DISARMED or fifo.is_kept or not fifo.unused_destroy_timeout_ms,
