@@ -14,6 +14,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from coterie import fencing as fencing
     from coterie.client import otel as otel
+    from coterie.client.public import *  # noqa: F403
+    from coterie.client.refusals import *  # noqa: F403
+    from coterie.client.rpc.responses import *  # noqa: F403
+    from coterie.client.sync import *  # noqa: F403
     from coterie.errors import *  # noqa: F403
 else:
     _MODULES = {"fencing": "coterie.fencing", "otel": "coterie.client.otel"}
