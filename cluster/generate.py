@@ -328,7 +328,7 @@ class Occupied(KnownRefusal):
             f'    code = "{code}"',
         ]
         if members:
-            lines.append(f"    words = {tuple(members)}")
+            lines.append(f"    member_names = {tuple(members)}")
         lines += [f"    {name}: {_type_of(kind)}" for name, kind in members.items()]
     # The refusal of a batch is that of one of its commands.
     by_node = set(KINDS) - set(REFUSALS) - {"batch_refused"}

@@ -437,14 +437,14 @@ class TestObjects:
     def test_other_errors_are_not_swallowed(self) -> None:
         """They do not mean that another client has written."""
 
-        class Broken(Bucket):
+        class AttemptFailed(Bucket):
             def get_object(self, **_: Any) -> dict[str, Any]:
                 raise S3Error("AccessDenied")
 
             def put_object(self, **_: Any) -> None:
                 raise S3Error("AccessDenied")
 
-        store = S3Store(Broken(), "b")
+        store = S3Store(AttemptFailed(), "b")
         with pytest.raises(S3Error):
             store.get("k")
         with pytest.raises(S3Error):

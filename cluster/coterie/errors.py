@@ -117,7 +117,7 @@ class KnownRefusal(Refused):
     They are None if an older node did not send them.
     """
 
-    words: ClassVar[tuple[str, ...]] = ()
+    member_names: ClassVar[tuple[str, ...]] = ()
 
     def __init__(
         self,
@@ -129,8 +129,8 @@ class KnownRefusal(Refused):
     ):
         reason = {} if reason is None else reason
         super().__init__(detail, code=code or type(self).code, status=status, reason=reason)
-        for word in self.words:
-            setattr(self, word, reason.get(word))
+        for name in self.member_names:
+            setattr(self, name, reason.get(name))
 
 
 class NotSupported(Definite):

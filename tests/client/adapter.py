@@ -17,7 +17,7 @@ MAKERS = frozenset(
     {
         "candidate",
         "claim",
-        "demand",
+        "ensure_held",
         "election",
         "fifo",
         "lock",
@@ -86,8 +86,8 @@ async def each(watch: Callable[..., Any], *args: Any, **kwargs: Any) -> AsyncIte
         await asyncio.to_thread(items.close)
 
 
-def either_client(shell: str, endpoint: str, **settings: Any) -> Any:
+def either_client(variant: str, endpoint: str, **settings: Any) -> Any:
     """Return a client: "asyncio" or "sync"."""
-    if shell == "asyncio":
+    if variant == "asyncio":
         return Client(endpoint, **settings)
     return AsyncAdapter(SyncClient(endpoint, **settings))

@@ -20,7 +20,7 @@ from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, Definite, Indefinite, NoLeader, Refused, Timeout
 from tests.client.proxied_node import Gate, ProxiedNode, problem
 
-HURRIED = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
+FAST_RETRIES = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 
 
 def unused_endpoint() -> str:
@@ -89,7 +89,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
     """It stays with the next one."""
     async with ProxiedNode() as server:
         endpoints = [unused_endpoint(), server.endpoint]
-        client = Client(endpoints, policy=HURRIED)
+        client = Client(endpoints, policy=FAST_RETRIES)
         await client.open_session(ttl_ms=9_000)
         await client.open_session(ttl_ms=9_000)
         await client.close()
@@ -98,7 +98,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
 
 async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
     """The connection is closed after the request took effect."""
-    async with ProxiedNode() as server, Client(server.endpoint, policy=HURRIED) as client:
+    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST_RETRIES) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
         server.gate = breaks_after_acquire(server)
         grant = await client.acquire(session, "a")
@@ -122,7 +122,7 @@ def breaks_after_acquire(server: ProxiedNode) -> Gate:
 
 async def test_a_waiter_repeats_its_request_after_a_broken_connection() -> None:
     """The node has removed the first request from the queue."""
-    async with ProxiedNode() as server, Client(server.endpoint, policy=HURRIED) as client:
+    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST_RETRIES) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
 
         async def gate(path: str) -> web.Response | None:
@@ -163,7 +163,7 @@ async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
 
 async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
     """Nothing was sent."""
-    async with Client(unused_endpoint(), policy=replace(HURRIED, attempts_max=3)) as client:
+    async with Client(unused_endpoint(), policy=replace(FAST_RETRIES, attempts_max=3)) as client:
         with pytest.raises(Definite) as caught:
             await client.open_session(ttl_ms=9_000)
     assert caught.value.code == "unreachable"
@@ -180,7 +180,7 @@ async def test_a_request_is_repeated_until_the_deadline_without_a_leader() -> No
             return problem("no_leader")
 
         server.gate = gate
-        patient = {"policy": HURRIED, "timeout_ms": 50_000, "clock": lambda: passed_ms}
+        patient = {"policy": FAST_RETRIES, "timeout_ms": 50_000, "clock": lambda: passed_ms}
         async with Client(server.endpoint, **patient) as client:
             with pytest.raises(NoLeader) as caught:
                 await client.open_session(ttl_ms=9_000)
@@ -197,7 +197,7 @@ async def test_a_node_that_never_responds_causes_a_timeout() -> None:
             return None
 
         server.gate = gate
-        async with Client(server.endpoint, policy=HURRIED, timeout_ms=300) as client:
+        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=300) as client:
             with pytest.raises(Timeout):
                 await client.transfer("n2")
 
@@ -205,13 +205,13 @@ async def test_a_node_that_never_responds_causes_a_timeout() -> None:
 async def test_the_error_is_indefinite_if_the_connection_is_closed_early() -> None:
     """After the server has read the request."""
 
-    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def close_early(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
         writer.close()
 
-    server = await asyncio.start_server(hang_up, "127.0.0.1", 0)
+    server = await asyncio.start_server(close_early, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()[:2]
-    async with server, Client(f"{host}:{port}", policy=HURRIED) as client:
+    async with server, Client(f"{host}:{port}", policy=FAST_RETRIES) as client:
         with pytest.raises(ConnectionLost):
             await client.transfer()
 
@@ -257,14 +257,14 @@ async def test_a_response_without_a_json_object_is_an_indefinite_error(body: byt
             return web.Response(body=body, headers={"Coterie-Index": "9" * 5_000})
 
         server.gate = gate
-        async with Client(server.endpoint, policy=HURRIED, timeout_ms=50) as client:
+        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=50) as client:
             with pytest.raises(Indefinite):
                 await client.cluster()
 
 
 async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before it fills the memory."""
-    monkeypatch.setattr(transport, "ANSWER_BYTES_MAX", 100_000)
+    monkeypatch.setattr(transport, "RESPONSE_BYTES_MAX", 100_000)
     sent = 0
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -323,7 +323,7 @@ async def test_closing_the_client_ends_a_call_in_progress() -> None:
             return None
 
         server.gate = gate
-        client = Client(server.endpoint, policy=HURRIED)
+        client = Client(server.endpoint, policy=FAST_RETRIES)
         calling = asyncio.ensure_future(client.cluster())
         await server.until_seen("GET", "cluster")
         await client.close()
@@ -368,11 +368,11 @@ async def test_closing_does_not_wait_long_for_background_tasks(
 
     ended = asyncio.Event()
     client = Client("127.0.0.1:1")
-    behind = client._connection.in_background(hours())
+    task = client._connection.in_background(hours())
     closing = asyncio.ensure_future(client.close())
     await asyncio.wait_for(closing, 60)
     assert ended.is_set()
-    assert behind.cancelled()
+    assert task.cancelled()
 
 
 def test_a_client_cannot_be_used_in_another_event_loop() -> None:

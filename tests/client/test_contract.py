@@ -30,7 +30,7 @@ RESPONSES = {
 
 
 def nodes_in(*folders: str) -> Iterator[tuple[str, ast.AST]]:
-    """Return the syntax nodes of hand-written modules, with their places."""
+    """Return the syntax nodes of hand-written modules, with their locations."""
     for path in [path for folder in folders for path in (PACKAGE / folder).rglob("*.py")]:
         if not (text := path.read_text()).startswith("# Made from"):
             for node in ast.walk(ast.parse(text)):
@@ -44,22 +44,22 @@ def test_no_path_is_written_by_hand() -> None:
     paths = "|".join(re.sub(r"{\w+}", "[^/ ]+", each.path) for each in OPERATIONS)
     pattern = re.compile(rf"([A-Z]+ |{{}})?({paths})(\?\S*)?")
     found = []
-    for place, node in USERS_OF_THE_API:
+    for where, node in USERS_OF_THE_API:
         match node:
             case ast.Call(func=ast.Name(id="path_of")):
-                found.append(place)
+                found.append(where)
             case ast.Constant(value=str(text)) if pattern.fullmatch(text):
-                found.append(place)
+                found.append(where)
             case ast.JoinedStr(values=parts):
                 texts = [part.value if isinstance(part, ast.Constant) else "{}" for part in parts]
-                found += [place] * bool(pattern.fullmatch("".join(map(str, texts))))
+                found += [where] * bool(pattern.fullmatch("".join(map(str, texts))))
     assert found == []
 
 
 def test_requests_have_only_the_fields_of_their_operations() -> None:
     declared = {each.call: each for each in OPERATIONS}
     checked = 0
-    for place, node in USERS_OF_THE_API:
+    for where, node in USERS_OF_THE_API:
         if not isinstance(node, ast.Call):
             continue
         is_partial = ast.unparse(node.func) == "partial"
@@ -67,9 +67,9 @@ def test_requests_have_only_the_fields_of_their_operations() -> None:
         if found := re.fullmatch(r"operations\.(\w+)(\.target)?", ast.unparse(function)):
             operation = declared[getattr(operations, found[1]).call]
             fields = {*operation.body.__struct_encode_fields__, *(q.name for q in operation.query)}
-            assert len(names) == operation.path.count("{"), place
+            assert len(names) == operation.path.count("{"), where
             assert {each.arg.removesuffix("_ms") for each in node.keywords if each.arg} <= fields, (
-                place
+                where
             )
             checked += 1
     assert checked > 80

@@ -86,3 +86,8 @@ def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "mypy", "--no-error-summary", str(program)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert re.findall(r'error: .*?attribute "(\w+)"', done.stdout) == ["Misspelt"]
+
+
+def test_the_former_name_of_ensure_held_works() -> None:
+    for kind in (coterie.Session, coterie.Lock, coterie.SyncSession, coterie.SyncJob):
+        assert kind.demand is kind.ensure_held

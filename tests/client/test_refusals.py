@@ -33,7 +33,7 @@ def test_a_code_is_raised_as_its_class(code: str) -> None:
 def test_the_reason_is_attributes(code: str) -> None:
     """Every member that nodes send has its attribute, and none is made up."""
     members = REASONS[code].__struct_fields__
-    assert set(refusals.REFUSALS[code].words) == set(members)
+    assert set(refusals.REFUSALS[code].member_names) == set(members)
     document = {"code": code, "detail": "d", "definite": True}
     error = error_of(KINDS[code].status, document | dict.fromkeys(members, 7), "http://a:1")
     assert isinstance(error, errors.Refused)

@@ -32,7 +32,7 @@ from coterie.testing.served_node import running_node
 from tests.client.proxied_node import Gate, ProxiedNode, problem
 from tests.polling import until
 
-HURRIED = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
+FAST_RETRIES = Policy(attempt_ms=2_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 
 pytestmark = pytest.mark.both_loops
 
@@ -48,7 +48,7 @@ async def server() -> AsyncIterator[ProxiedNode]:
 async def client(server: ProxiedNode) -> AsyncIterator[Client]:
     """A client, which must leave no open sessions."""
     before = asyncio.all_tasks()
-    async with Client(server.endpoint, policy=HURRIED) as client:
+    async with Client(server.endpoint, policy=FAST_RETRIES) as client:
         yield client
     server.gate = None
     left = {task for task in asyncio.all_tasks() - before if "handle" not in repr(task)}
@@ -71,9 +71,9 @@ async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Clien
     """The cluster is silent. The last use of the token and the last step of the body come before the
     cluster may grant the lock to another session.
     """
-    told: list[str] = []
+    reported: list[str] = []
     used_ms = stepped_ms = 0
-    session = client.session(ttl="1s", on_state=told.append)
+    session = client.session(ttl="1s", on_state=reported.append)
     lock = session.lock("orders")
 
     async def work() -> None:
@@ -91,7 +91,7 @@ async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Clien
         await work()
     ended_ms = now_ms()
     lease = session._lease.renewer.lease
-    assert told == ["grace", "lost"]
+    assert reported == ["grace", "lost"]
     assert used_ms < lease.lost_at_ms < lease.ends_ms
     print(
         f"bound: last use {lease.ends_ms - used_ms} ms, last step {lease.ends_ms - stepped_ms} ms, "
@@ -229,7 +229,7 @@ async def test_a_deposed_leader_may_have_granted_the_lock(server: ProxiedNode) -
             return problem("no_leader", definite=False)
         return None
 
-    async with Client(server.endpoint, policy=replace(HURRIED, attempts_max=1)) as client:
+    async with Client(server.endpoint, policy=replace(FAST_RETRIES, attempts_max=1)) as client:
         session = await client.session(owner="process").open()
         server.gate = gate
         with pytest.raises(Indefinite):
@@ -293,7 +293,7 @@ async def test_a_session_whose_owner_ended_is_not_renewed(
 async def test_an_unreferenced_session_is_not_renewed(server: ProxiedNode, client: Client) -> None:
     """It expires after its TTL."""
     session = await client.session(ttl="1s", owner="process").open()
-    lock = session.lock("orders", on_state=lambda standing: None)
+    lock = session.lock("orders", on_state=lambda state: None)
     await lock.acquire()
     renewer = session._lease.renewer
     assert renewer.state == "held"
@@ -359,7 +359,7 @@ async def test_a_cancelled_body_releases_everything(server: ProxiedNode, client:
 async def test_a_waiting_request_leaves_a_silent_node(server: ProxiedNode) -> None:
     """The renewal notices that the node is silent."""
     async with ProxiedNode(server.served) as silent:
-        client = Client([silent.endpoint, server.endpoint], policy=HURRIED)
+        client = Client([silent.endpoint, server.endpoint], policy=FAST_RETRIES)
         session = await client.session(ttl="1s", owner="process").open()
         silent.hold("orders")
         lock = session.lock("orders", wait="1h")
@@ -378,7 +378,7 @@ async def test_the_inner_lock_reports_the_loss_of_its_session(
     server: ProxiedNode, client: Client
 ) -> None:
     """The rest of the session's body is cancelled as well."""
-    said: list[str] = []
+    notified: list[str] = []
 
     async def work() -> None:
         async with client.session(ttl="1s") as session:
@@ -388,14 +388,14 @@ async def test_the_inner_lock_reports_the_loss_of_its_session(
                         server.end(session.id)
                         await asyncio.sleep(3_600)
                 except LockLost as error:
-                    said.append(error.kind)
+                    notified.append(error.kind)
                     assert lock.state == "free"
 
     with pytest.raises(LockLost) as caught:
         await work()
-    assert said[0] == "lock"
+    assert notified[0] == "lock"
     assert caught.value.kind == "session"
-    assert set(said[1:]) <= {"session"}
+    assert set(notified[1:]) <= {"session"}
 
 
 async def test_durations_are_checked_when_they_are_passed(client: Client) -> None:
@@ -408,7 +408,7 @@ async def test_durations_are_checked_when_they_are_passed(client: Client) -> Non
 
 async def test_a_session_has_to_be_opened_once() -> None:
     """The error messages explain how."""
-    async with running_node() as place, Client(place.endpoint) as client:
+    async with running_node() as served, Client(served.endpoint) as client:
         session = client.session()
         assert session.state == "free"
         with pytest.raises(RuntimeError, match="async with"):
@@ -423,12 +423,12 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
     server: ProxiedNode, client: Client
 ) -> None:
     """The exception is reported to the event loop."""
-    said: list[str] = []
+    notified: list[str] = []
     asyncio.get_running_loop().set_exception_handler(
-        lambda _, context: said.append(str(context["exception"]))
+        lambda _, context: notified.append(str(context["exception"]))
     )
 
-    def on_state(standing: str) -> None:
+    def on_state(state: str) -> None:
         raise ValueError("from the callback")
 
     async def work(session: Session) -> None:
@@ -442,7 +442,7 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
         with pytest.raises(LockLost):
             await work(session)
         assert not await checking[0]
-    assert said == ["from the callback"]
+    assert notified == ["from the callback"]
 
 
 async def test_tasks_share_an_object(client: Client) -> None:
@@ -461,7 +461,7 @@ async def test_tasks_share_an_object(client: Client) -> None:
             inside -= 1
 
     tokens: set[int] = set()
-    async with running_node() as place, Client(place.endpoint) as real:
+    async with running_node() as served, Client(served.endpoint) as real:
         await real.semaphore("s").set_limit(3)
         async with real.session() as session:
             units = session.semaphore("s")
@@ -478,8 +478,8 @@ async def test_tasks_share_an_object(client: Client) -> None:
 async def test_tasks_that_share_an_object_wait(kind: str) -> None:
     """No task is refused because another one uses the object."""
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session() as session,
     ):
         await client.fifo("f").create()
@@ -506,8 +506,8 @@ async def test_tasks_that_share_an_object_wait(kind: str) -> None:
 async def test_a_lock_released_in_the_body_is_not_released_again() -> None:
     """Another task may hold it by then, with the same object."""
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session() as session,
     ):
         lock = session.lock("a")
@@ -521,8 +521,8 @@ async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.M
     """Another thread may release it between the check and the use."""
     async with client.session() as session, session.lock("orders") as lock:
         grant = lock._grant
-        standing = type(session._lease.renewer).state
-        assert isinstance(standing, property)
+        state = type(session._lease.renewer).state
+        assert isinstance(state, property)
 
         def given_back_meanwhile(renewer: LeaseRenewer) -> str:
             lock._grant = None
@@ -531,7 +531,7 @@ async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.M
         monkeypatch.setattr(LeaseRenewer, "state", property(given_back_meanwhile))
         assert grant is not None
         assert lock.token == grant.token
-        monkeypatch.setattr(LeaseRenewer, "state", standing)
+        monkeypatch.setattr(LeaseRenewer, "state", state)
         lock._grant = grant
 
 
@@ -572,7 +572,7 @@ async def test_a_session_is_lost_if_the_response_is_too_late(server: ProxiedNode
         return None
 
     server.gate = gate
-    async with Client(server.endpoint, policy=HURRIED, clock=lambda: at_ms) as late:
+    async with Client(server.endpoint, policy=FAST_RETRIES, clock=lambda: at_ms) as late:
         with pytest.raises(LockLost):
             async with late.session(ttl="1s"):
                 pytest.fail("it began")
@@ -681,14 +681,14 @@ async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: Clien
 
 async def test_a_lost_object_reports_no_more_states() -> None:
     """Its session continues, and may be in danger again."""
-    told: list[str] = []
+    reported: list[str] = []
     with VirtualCluster() as coterie:
         async with (
             coterie.client() as one,
             coterie.client() as other,
             one.session() as session,
         ):
-            lock = session.lock("orders", on_state=told.append)
+            lock = session.lock("orders", on_state=reported.append)
             await other.release(session.id, "orders", await lock.acquire())
             assert not await lock.check()
             coterie.cut(one)
@@ -696,7 +696,7 @@ async def test_a_lost_object_reports_no_more_states() -> None:
             assert session.state == "grace"
             coterie.heal(one)
             assert session.state == "held"
-    assert told == ["lost"]
+    assert reported == ["lost"]
 
 
 async def test_a_session_is_opened_once(server: ProxiedNode, client: Client) -> None:
@@ -786,7 +786,7 @@ async def test_objects_released_by_an_operator_are_lost(
 ) -> None:
     """The body is cancelled, and the session continues."""
     monkeypatch.setattr(fifos, "CHECK_INTERVAL_MS", 20)
-    async with running_node() as place, Client(place.endpoint) as client:
+    async with running_node() as served, Client(served.endpoint) as client:
         await client.fifo("f").create()
         await client.semaphore("s").set_limit(1)
         async with client.session() as provider, client.session(ttl="1s") as session:
@@ -825,19 +825,19 @@ async def test_an_offer_is_lost_while_another_session_issues_the_ticket(
 ) -> None:
     """It is held again when the other session has ended."""
     monkeypatch.setattr(tickets, "OFFER_CHECK_MS", 20)
-    told: asyncio.Queue[str] = asyncio.Queue()
+    reported: asyncio.Queue[str] = asyncio.Queue()
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session(ttl="1s") as first,
     ):
-        offer = await first.issue("gpus", "gpu-1", "old", on_state=told.put_nowait)
+        offer = await first.issue("gpus", "gpu-1", "old", on_state=reported.put_nowait)
         async with client.session() as second:
             await second.issue("gpus", "gpu-1", "new")
-            assert await asyncio.wait_for(told.get(), 30) == "lost"
+            assert await asyncio.wait_for(reported.get(), 30) == "lost"
             with pytest.raises(LockLost, match="taken away"):
-                offer.demand()
-        assert await asyncio.wait_for(told.get(), 30) == "held"
+                offer.ensure_held()
+        assert await asyncio.wait_for(reported.get(), 30) == "held"
         async with first.claim("gpus") as claim:
             assert (claim.data, claim.issuer, offer.state) == ("old", first.id, "held")
 
@@ -847,8 +847,8 @@ async def test_units_are_lost_if_an_operator_releases_some(
 ) -> None:
     """Another client may hold them. The rest is released when the holder has stopped."""
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session(ttl="1s") as session,
     ):
         await client.semaphore("s").set_limit(3)
@@ -874,8 +874,8 @@ async def test_units_are_lost_if_an_operator_releases_some(
 async def test_the_other_locks_are_released_if_an_operator_released_one() -> None:
     """When the holder has stopped. Otherwise they would be held as long as the session lives."""
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session(ttl="1s") as session,
         client.session() as other,
     ):
@@ -896,8 +896,8 @@ async def test_the_other_locks_are_released_if_an_operator_released_one() -> Non
 async def test_units_can_be_released_one_by_one() -> None:
     """The grant keeps the rest."""
     async with (
-        running_node() as place,
-        Client(place.endpoint) as client,
+        running_node() as served,
+        Client(served.endpoint) as client,
         client.session() as session,
     ):
         await client.semaphore("s").set_limit(3)
@@ -913,7 +913,7 @@ async def test_units_can_be_released_one_by_one() -> None:
 
 async def test_a_restarted_worker_takes_its_session_over() -> None:
     """Acquiring an object again returns the same grant."""
-    async with running_node() as place, Client(place.endpoint) as client:
+    async with running_node() as served, Client(served.endpoint) as client:
 
         async def call(path: str, **body: object) -> int:
             answer = await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))

@@ -14,7 +14,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import BarrierLeft
-from coterie.client.rpc.retry import POLL_MS_MOST
+from coterie.client.rpc.retry import POLL_MS_MAX
 from coterie.errors import Refused
 
 
@@ -68,7 +68,7 @@ class Barrier(HeldBySession):
         remaining = None
         while remaining != 0:
             left_ms = max(0, until_ms - self._connection.clock())
-            wait_ms = min(left_ms, POLL_MS_MOST)
+            wait_ms = min(left_ms, POLL_MS_MAX)
             self._is_finishing = True
             try:
                 remaining = (

@@ -23,7 +23,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.client.rpc.retry import POLL_MS_MOST, is_refused
+from coterie.client.rpc.retry import POLL_MS_MAX, is_refused
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.
@@ -238,7 +238,7 @@ class Turn(Acquirable):
     async def _accept(self, until_ms: int | None) -> int:
         """Wait for the turn, and return its fencing token."""
         while True:
-            left_ms = POLL_MS_MOST
+            left_ms = POLL_MS_MAX
             if until_ms is not None:
                 left_ms = min(left_ms, max(0, until_ms - self._connection.clock()))
             # Repeating the request returns the same turn.

@@ -253,7 +253,7 @@ class Job(Attempt):
         return self._own_renewer
 
     async def __aenter__(self) -> Self:
-        self.demand()
+        self.ensure_held()
         self.keep(asyncio.current_task())
         return await super().__aenter__()
 
@@ -283,7 +283,7 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.touch()
         """
-        self.demand()
+        self.ensure_held()
         await self._lost_if_refused(self._renewer.renew_now())
 
     async def done(self) -> None:

@@ -62,7 +62,7 @@ class BadRequest(KnownRefusal):
     """Invalid request."""
 
     code = "bad_request"
-    words = ("field",)
+    member_names = ("field",)
     field: str
 
 
@@ -106,7 +106,7 @@ class Forbidden(KnownRefusal):
     """Missing right."""
 
     code = "forbidden"
-    words = ("verb", "kind", "name")
+    member_names = ("verb", "kind", "name")
     verb: str
     kind: str
     name: str
@@ -254,7 +254,7 @@ class BatchRefused(KnownRefusal):
     """One of the commands would be refused."""
 
     code = "batch_refused"
-    words = ("at", "refusal")
+    member_names = ("at", "refusal")
     at: int
     refusal: dict[str, Any]
 
@@ -263,7 +263,7 @@ class SessionNotFound(NotFound):
     """No such session."""
 
     code = "session_not_found"
-    words = ("session",)
+    member_names = ("session",)
     session: str
 
 
@@ -271,7 +271,7 @@ class SessionExpired(KnownRefusal):
     """The session has ended."""
 
     code = "session_expired"
-    words = ("session",)
+    member_names = ("session",)
     session: str
 
 
@@ -282,7 +282,7 @@ class StaleToken(KnownRefusal):
     """
 
     code = "stale_token"
-    words = ("name", "token", "current_token", "kind")
+    member_names = ("name", "token", "current_token", "kind")
     name: str
     token: int
     current_token: int
@@ -293,7 +293,7 @@ class NotHolder(KnownRefusal):
     """The session is not the holder."""
 
     code = "not_holder"
-    words = ("name", "session", "kind")
+    member_names = ("name", "session", "kind")
     name: str
     session: str
     kind: str
@@ -303,7 +303,7 @@ class GrantEnded(KnownRefusal):
     """The request was granted earlier, but the grant has ended since."""
 
     code = "grant_ended"
-    words = ("kind", "name", "token")
+    member_names = ("kind", "name", "token")
     kind: str
     name: str
     token: int
@@ -316,7 +316,7 @@ class QueueFull(KnownRefusal):
     """
 
     code = "queue_full"
-    words = ("what", "limit")
+    member_names = ("what", "limit")
     what: str
     limit: int
 
@@ -341,7 +341,7 @@ class Revoked(KnownRefusal):
     """
 
     code = "revoked"
-    words = ("session", "grants")
+    member_names = ("session", "grants")
     session: str
     grants: list[dict[str, Any]]
 
@@ -350,7 +350,7 @@ class TooManyGrants(KnownRefusal):
     """The object has too many grants for one revocation."""
 
     code = "too_many_grants"
-    words = ("kind", "name", "limit")
+    member_names = ("kind", "name", "limit")
     kind: str
     name: str
     limit: int
@@ -366,7 +366,7 @@ class LockHeld(Occupied):
     """
 
     code = "lock_held"
-    words = (
+    member_names = (
         "name",
         "holder",
         "held_for_ms",
@@ -390,7 +390,7 @@ class SemaphoreNotFound(NotFound):
     """No such semaphore."""
 
     code = "semaphore_not_found"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -403,7 +403,7 @@ class SemaphoreFull(Occupied):
     """
 
     code = "semaphore_full"
-    words = (
+    member_names = (
         "name",
         "units",
         "limit",
@@ -435,7 +435,7 @@ class SemaphoreTooSmall(KnownRefusal):
     """The semaphore has fewer units than requested."""
 
     code = "semaphore_too_small"
-    words = ("name", "units", "limit")
+    member_names = ("name", "units", "limit")
     name: str
     units: int
     limit: int
@@ -448,7 +448,7 @@ class SemaphoreInUse(Occupied):
     """
 
     code = "semaphore_in_use"
-    words = ("name", "holders", "queue_length", "holder", "held_for_ms", "holder_token")
+    member_names = ("name", "holders", "queue_length", "holder", "held_for_ms", "holder_token")
     name: str
     holders: int
     queue_length: int
@@ -464,7 +464,7 @@ class ResourceNotFound(NotFound):
     """
 
     code = "resource_not_found"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -472,7 +472,7 @@ class TicketNotFound(NotFound):
     """No such ticket."""
 
     code = "ticket_not_found"
-    words = ("name", "ticket")
+    member_names = ("name", "ticket")
     name: str
     ticket: str
 
@@ -481,7 +481,7 @@ class NotIssuer(KnownRefusal):
     """Another session issued the ticket."""
 
     code = "not_issuer"
-    words = ("name", "ticket", "session", "issuer")
+    member_names = ("name", "ticket", "session", "issuer")
     name: str
     ticket: str
     session: str
@@ -497,7 +497,7 @@ class NoTicketFree(Occupied):
     """
 
     code = "no_ticket_free"
-    words = (
+    member_names = (
         "name",
         "ticket",
         "tickets",
@@ -526,7 +526,7 @@ class WrongKind(KnownRefusal):
     """
 
     code = "wrong_kind"
-    words = ("name", "is_lock")
+    member_names = ("name", "is_lock")
     name: str
     is_lock: bool
 
@@ -535,7 +535,7 @@ class FifoExists(KnownRefusal):
     """The FIFO queue exists with other settings."""
 
     code = "fifo_exists"
-    words = (
+    member_names = (
         "name",
         "wait_timeout_ms",
         "accept_timeout_ms",
@@ -555,7 +555,7 @@ class FifoNotFound(NotFound):
     """No such FIFO queue."""
 
     code = "fifo_not_found"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -563,7 +563,7 @@ class FifoInUse(KnownRefusal):
     """The FIFO queue has tickets."""
 
     code = "fifo_in_use"
-    words = ("name", "tickets")
+    member_names = ("name", "tickets")
     name: str
     tickets: int
 
@@ -572,7 +572,7 @@ class OverridesNotAllowed(KnownRefusal):
     """The FIFO queue does not allow overrides."""
 
     code = "overrides_not_allowed"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -583,7 +583,7 @@ class NotYourTurn(Occupied):
     """
 
     code = "not_your_turn"
-    words = ("name", "ticket", "position", "eta_ms", "eta_samples", "ahead")
+    member_names = ("name", "ticket", "position", "eta_ms", "eta_samples", "ahead")
     name: str
     ticket: str
     position: int
@@ -596,7 +596,7 @@ class NotAccepted(KnownRefusal):
     """The turn was not accepted."""
 
     code = "not_accepted"
-    words = ("name", "ticket", "state", "position")
+    member_names = ("name", "ticket", "state", "position")
     name: str
     ticket: str
     state: str
@@ -607,7 +607,7 @@ class RoomNotFound(NotFound):
     """No such waiting room."""
 
     code = "room_not_found"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -615,7 +615,7 @@ class DuplicateKey(KnownRefusal):
     """Another job has this key."""
 
     code = "duplicate_key"
-    words = ("tube", "key", "job", "state")
+    member_names = ("tube", "key", "job", "state")
     tube: str
     key: str
     job: int
@@ -626,7 +626,7 @@ class NotReserved(KnownRefusal):
     """The job is not reserved."""
 
     code = "not_reserved"
-    words = ("job", "token", "state")
+    member_names = ("job", "token", "state")
     job: int
     token: int
     state: str
@@ -640,7 +640,7 @@ class JobReserved(KnownRefusal):
     """
 
     code = "job_reserved"
-    words = ("job", "session", "reserved_for_ms", "expires_in_ms", "current_token")
+    member_names = ("job", "session", "reserved_for_ms", "expires_in_ms", "current_token")
     job: int
     session: str | None
     reserved_for_ms: int
@@ -652,7 +652,7 @@ class JobNotFound(NotFound):
     """No such job."""
 
     code = "job_not_found"
-    words = ("job",)
+    member_names = ("job",)
     job: int
 
 
@@ -660,7 +660,7 @@ class PoolNotFound(NotFound):
     """No such pool."""
 
     code = "pool_not_found"
-    words = ("pool",)
+    member_names = ("pool",)
     pool: str
 
 
@@ -668,7 +668,7 @@ class TaskNotFound(NotFound):
     """No such task."""
 
     code = "task_not_found"
-    words = ("pool", "task")
+    member_names = ("pool", "task")
     pool: str
     task: str
 
@@ -677,7 +677,7 @@ class TaskNotScheduled(KnownRefusal):
     """The task has no schedule."""
 
     code = "task_not_scheduled"
-    words = ("pool", "task")
+    member_names = ("pool", "task")
     pool: str
     task: str
 
@@ -689,7 +689,7 @@ class BarrierIncomplete(Occupied):
     """
 
     code = "barrier_incomplete"
-    words = ("name", "size", "present", "inside")
+    member_names = ("name", "size", "present", "inside")
     name: str
     size: int
     present: int
@@ -700,7 +700,7 @@ class BarrierSizeDiffers(KnownRefusal):
     """The barrier has another size."""
 
     code = "barrier_size_differs"
-    words = ("name", "size", "current_size")
+    member_names = ("name", "size", "current_size")
     name: str
     size: int
     current_size: int
@@ -710,7 +710,7 @@ class BarrierNotFound(NotFound):
     """No such barrier."""
 
     code = "barrier_not_found"
-    words = ("name",)
+    member_names = ("name",)
     name: str
 
 
@@ -718,7 +718,7 @@ class RoleNotFound(NotFound):
     """No such role."""
 
     code = "role_not_found"
-    words = ("role",)
+    member_names = ("role",)
     role: str
 
 
@@ -726,7 +726,7 @@ class AccessTokenNotFound(NotFound):
     """No such token."""
 
     code = "access_token_not_found"
-    words = ("id",)
+    member_names = ("id",)
     id: str
 
 
@@ -734,7 +734,7 @@ class QuotaNotFound(NotFound):
     """No such quota."""
 
     code = "quota_not_found"
-    words = ("objects",)
+    member_names = ("objects",)
     objects: str
 
 

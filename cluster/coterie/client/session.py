@@ -114,7 +114,7 @@ class Session:
         Raises:
             LockLost: the session is lost.
         """
-        self._lease.renewer.demand()
+        self._lease.renewer.ensure_held()
         return self._lease.token
 
     @property
@@ -127,7 +127,7 @@ class Session:
         """Time until the session is lost without a renewal."""
         return self._lease.left_ms
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if the session is not lost.
 
         Raises:
@@ -135,9 +135,12 @@ class Session:
 
         Examples:
             >>> for row in range(1000):
-            ...     session.demand()  # sends no request
+            ...     session.ensure_held()  # sends no request
         """
-        self._lease.renewer.demand()
+        self._lease.renewer.ensure_held()
+
+    # Its name in release 0.2.0.
+    demand = ensure_held
 
     def lock(
         self,

@@ -173,7 +173,7 @@ class Offer(Held):
     async def _issue(self) -> None:
         """Issue the ticket, or issue it again."""
         data = None if self._data is None else payload_of(self._data)
-        self._renewer.demand()
+        self._renewer.ensure_held()
         issued = await self._session.connection.send(
             operations.issue_ticket(
                 self.resource, session=self._session.id, ticket=self.ticket, data=data

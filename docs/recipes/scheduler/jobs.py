@@ -87,7 +87,7 @@ class FleetScheduler:
         try:
             while not self._stopping.wait(0.2):
                 # Raises LockLost before another worker can be elected.
-                leading.demand()
+                leading.ensure_held()
         finally:
             # Waits for the jobs in progress. Until then, this worker is not a candidate.
             scheduler.shutdown(wait=True)

@@ -89,7 +89,7 @@ class SdkConnection(Connection):
         end = await Until(lambda resume: _Calling(self, call, command, request.key, resume).start())
         if isinstance(end, retry.Failed):
             raise end.error
-        answer: Response = end.answer
+        answer: Response = end.response
         return answer
 
 
@@ -148,12 +148,12 @@ class _Calling:
             if self._attempts.get(sent.endpoint) is attempt:
                 del self._attempts[sent.endpoint]
                 host.abandon(attempt)
-                self._take(self._call.broke(sent, "late", "no answer", self._client.clock()))
+                self._take(self._call.failed(sent, "late", "no answer", self._client.clock()))
 
         def on_refused() -> None:
             # Another node may have responded meanwhile.
             if not self._is_over:
-                self._take(self._call.broke(sent, "unsent", "refused", self._client.clock()))
+                self._take(self._call.failed(sent, "unsent", "refused", self._client.clock()))
 
         attempt = Call(
             what=self._command,
@@ -175,7 +175,7 @@ class _Calling:
     ) -> retry.Step:
         now_ms = self._client.clock()
         if reply is None:
-            return self._call.broke(sent, "lost", "connection closed", now_ms)
+            return self._call.failed(sent, "lost", "connection closed", now_ms)
         try:
             if isinstance(reply, RequestFailed):
                 raise from_error(reply.error)

@@ -10,7 +10,7 @@ import msgspec
 from coterie.client.rpc.retry import Call, Done
 from jepsen.zoo.species import Plant, replaced
 
-_TESTS = "tests/client/test_leases.py"
+_TESTS = "tests/client/leases/test_lease_times.py"
 
 
 def _counted_from_the_repeat() -> AbstractContextManager[Any]:
@@ -29,7 +29,7 @@ def _times(change: Any) -> AbstractContextManager[Any]:
     def changed(self: Call, sent: Any, status: Any, headers: Any, body: Any, now_ms: int) -> Any:
         step = answered(self, sent, status, headers, body, now_ms)
         if isinstance(step, Done):
-            return Done(msgspec.structs.replace(step.answer, **change(step.answer, now_ms)))
+            return Done(msgspec.structs.replace(step.response, **change(step.response, now_ms)))
         return step
 
     return replaced(Call, answered=changed)

@@ -118,6 +118,6 @@ PLANTS = (
         "the SDK closes a revoked session while its work continues",
         "client",
         _closed_before_the_work_stops,
-        tested="tests/client/test_revocations.py",
+        tested="tests/client/leases/test_revocations.py",
     ),
 )

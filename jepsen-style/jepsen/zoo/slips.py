@@ -104,7 +104,7 @@ PLANTS: Final = (
         "a lease ignores failed attempts, although the first may have opened the session",
         Call,
         "_succeeded",
-        (", *self._open_ms", ""),
+        (", *self._unknown_ms", ""),
         TRUSTED,
     ),
     _slip(

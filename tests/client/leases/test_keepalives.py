@@ -28,14 +28,14 @@ class Counting(InterceptedClient):
     def __init__(self, endpoint: str) -> None:
         super().__init__(endpoint)
         self.sent: list[int] = []
-        self.is_deaf = False
+        self.is_disconnected = False
 
     async def call(self, request: Request, **options: Any) -> Response:
         if not request.path.endswith("keepalive"):
             return await super().call(request, **options)
         named: Any = {} if request.body is None else request.body
         self.sent.append(len(named.get("sessions", "1")))
-        if self.is_deaf:
+        if self.is_disconnected:
             raise Timeout("no answer")
         return await super().call(request, **options)
 
@@ -49,18 +49,18 @@ async def until_renewed(client: Counting, times: int) -> None:
 async def test_sessions_that_are_due_together_share_a_request(served: ServedNode) -> None:
     """They become synchronized, whenever they were opened."""
     async with Counting(served.endpoint) as client, contextlib.AsyncExitStack() as stack:
-        told: list[str] = []
-        await stack.enter_async_context(client.session(ttl="1s", on_state=told.append))
+        reported: list[str] = []
+        await stack.enter_async_context(client.session(ttl="1s", on_state=reported.append))
         await until_renewed(client, 1)
         assert client.sent == [1]
         for _ in range(9):
-            await stack.enter_async_context(client.session(ttl="1s", on_state=told.append))
+            await stack.enter_async_context(client.session(ttl="1s", on_state=reported.append))
             await asyncio.sleep(0.01)
         client.sent.clear()
         await until_renewed(client, 60)
         assert max(client.sent) == 10
         assert len(client.sent) < 30
-        assert told == []
+        assert reported == []
 
 
 async def test_only_the_expired_session_is_lost(
@@ -82,9 +82,9 @@ async def test_a_failed_request_is_repeated_for_all_sessions(served: ServedNode)
     """None is lost as long as there is time."""
     async with Counting(served.endpoint) as client:
         sessions = [await client.session(ttl="2s", owner="process").open() for _ in range(3)]
-        client.is_deaf = True
+        client.is_disconnected = True
         await until_renewed(client, 3)
-        client.is_deaf = False
+        client.is_disconnected = False
         client.sent.clear()
         await until_renewed(client, 6)
         assert [session.state for session in sessions] == ["held"] * 3

@@ -82,14 +82,14 @@ async def test_failed_renewals_lead_to_grace_and_loss() -> None:
     kept = RenewerSetup(silent)
     for now_ms in (3_000, 8_999, 9_000, 9_999):
         await kept.at(now_ms)
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
     assert kept.reported == ["grace"]
     assert kept.renewer.left_ms == 1
     await kept.at(10_000)
     assert kept.reported == ["grace", "lost"]
     assert kept.renewer.lease.ends_ms == 11_000
     with pytest.raises(LockLost, match=r'session "s1" \(token 7\) is lost: .* 9s'):
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
     kept.renewer.stop()
 
 
@@ -112,7 +112,7 @@ async def test_the_state_depends_on_the_clock_and_not_on_timers() -> None:
     kept = RenewerSetup(renewed)
     kept.now_ms = 60_000
     with pytest.raises(LockLost):
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
     # A later renewal does not restore the lease.
     await kept.at(60_001)
     assert kept.reported == ["lost"]
@@ -137,24 +137,24 @@ async def test_the_cluster_can_end_the_lease() -> None:
 
 async def test_exceptions_of_renewals_and_listeners_are_reported() -> None:
     """To the event loop. The other listeners are called."""
-    said: list[str] = []
+    notified: list[str] = []
     loop = asyncio.get_running_loop()
-    loop.set_exception_handler(lambda _loop, context: said.append(context["message"]))
+    loop.set_exception_handler(lambda _loop, context: notified.append(context["message"]))
 
     async def renew(_: RenewerSetup) -> Renewal:
         raise KeyError("a bug")
 
     kept = RenewerSetup(renew)
 
-    def listener(standing: str) -> None:
-        raise ValueError(standing)
+    def listener(state: str) -> None:
+        raise ValueError(state)
 
     kept.renewer.listen("first", listener)
     kept.renewer.listen("second", kept.reported.append)
     await kept.at(3_000)
     await kept.at(9_000)
     assert kept.reported == ["grace", "grace"]
-    assert said == ["renewing session s1", "on_state of s1: grace", "renewing session s1"]
+    assert notified == ["renewing session s1", "on_state of s1: grace", "renewing session s1"]
     kept.renewer.stop()
     loop.set_exception_handler(None)
 
@@ -163,10 +163,10 @@ async def test_a_lease_is_lost_when_its_task_ends() -> None:
     """It is not renewed any more."""
     task = asyncio.create_task(asyncio.sleep(0))
     kept = RenewerSetup(renewed, Owner(task))
-    kept.renewer.demand()
+    kept.renewer.ensure_held()
     await task
     with pytest.raises(LockLost, match="the task that owned it has ended"):
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
     await kept.at(3_000)
     assert kept.reported == ["lost"]
     assert kept.renewer.lease.ends_ms == 11_000
@@ -179,7 +179,7 @@ async def test_a_lease_is_lost_when_its_thread_ends() -> None:
     thread = threading.Thread(target=over.wait)
     thread.start()
     kept = RenewerSetup(renewed, Owner(thread))
-    kept.renewer.demand()
+    kept.renewer.ensure_held()
     over.set()
     thread.join()
     await kept.at(3_000)
@@ -212,7 +212,7 @@ async def test_a_stopped_renewer_reports_nothing() -> None:
     await kept.at(60_000)
     assert kept.reported == []
     with pytest.raises(LockLost, match="released"):
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
 
 
 async def test_until_held_waits_for_a_renewal() -> None:
@@ -348,7 +348,7 @@ class TestCancelScope:
     async def test_the_error_of_the_body_is_the_cause(self) -> None:
         """Of the loss that is raised."""
         kept = RenewerSetup()
-        kept.renewer.demand()
+        kept.renewer.ensure_held()
 
         def fail() -> None:
             with CancelScope(kept.renewer):

@@ -55,7 +55,7 @@ async def both(
 
 
 @asynccontextmanager
-async def answering(
+async def responding(
     *parts: bytes, tls: ssl.SSLContext | None = None, is_ending: bool = True
 ) -> AsyncIterator[str]:
     """Start a server with these responses, and yield its `host:port`."""
@@ -102,7 +102,7 @@ PROBLEM = b'{"code": "lock_held", "detail": "it is held", "definite": true, "hol
 )
 async def test_responses_have_the_same_meaning(parts: tuple[bytes, ...], request_: Request) -> None:
     """The same errors with the same messages."""
-    async with answering(*parts) as endpoint:
+    async with responding(*parts) as endpoint:
         first, second = await both(endpoint, request_)
     assert first == second
 
@@ -118,7 +118,7 @@ async def test_responses_have_the_same_meaning(parts: tuple[bytes, ...], request
 )
 async def test_an_incomplete_response_is_an_indefinite_error(parts: tuple[bytes, ...]) -> None:
     """The messages of the libraries differ."""
-    async with answering(*parts) as endpoint:
+    async with responding(*parts) as endpoint:
         first, second = await both(endpoint, WRITE)
     assert first[:4] == second[:4]
     assert second[2] is False
@@ -127,7 +127,7 @@ async def test_an_incomplete_response_is_an_indefinite_error(parts: tuple[bytes,
 async def test_a_late_response_causes_a_timeout() -> None:
     """Before the response, and in the middle of it."""
     for parts in ((), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}",)):
-        async with answering(*parts, is_ending=False) as endpoint:
+        async with responding(*parts, is_ending=False) as endpoint:
             first, second = await both(endpoint, WRITE, timeout_ms=100)
         # The texts have the time that was left.
         assert first[:4] == second[:4]
@@ -139,8 +139,8 @@ async def test_an_unreachable_server_is_a_definite_error() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         endpoint = f"127.0.0.1:{taken.getsockname()[1]}"
-        for place in (endpoint, "nowhere.invalid:1"):
-            first, second = await both(place, WRITE)
+        for address in (endpoint, "nowhere.invalid:1"):
+            first, second = await both(address, WRITE)
             assert first == second
             assert first[1:3] == ("unreachable", True)
 
@@ -157,7 +157,7 @@ async def test_tls_certificates_are_verified(tmp_path: Path) -> None:
     ):
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         authority.issue_cert(name).configure_cert(context)
-        async with answering(answer("200 OK", b"{}"), tls=context) as endpoint:
+        async with responding(answer("200 OK", b"{}"), tls=context) as endpoint:
             first, second = await both(f"https://{endpoint}", WRITE, tls=tls)
         assert code in first
         assert first[:3] == second[:3]

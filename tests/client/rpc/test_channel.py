@@ -21,7 +21,7 @@ from coterie.gateway.channel.connection import Channel
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
-from tests.client.test_networks import PATIENT
+from tests.client.rpc.test_networks import LONG_TIMEOUTS
 from tests.polling import until
 
 HOUR_MS = 3_600_000
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.both_loops
 def no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     """No renewal and no timeout can do the work of a push."""
     monkeypatch.setattr(lease, "RENEWAL_INTERVAL_MS_MAX", HOUR_MS)
-    monkeypatch.setattr(retry, "OVERDUE_MS_LEAST", HOUR_MS)
+    monkeypatch.setattr(retry, "OVERDUE_MS_MIN", HOUR_MS)
     monkeypatch.setattr(channel, "IDLE_S", 3_600)
 
 
@@ -59,7 +59,7 @@ def address(gateway: Gateway) -> str:
     return "{}:{}".format(*gateway.addresses[0])
 
 
-def client_of(*endpoints: str, policy: Policy = PATIENT, **options: Any) -> Client:
+def client_of(*endpoints: str, policy: Policy = LONG_TIMEOUTS, **options: Any) -> Client:
     return Client(endpoints, policy=policy, timeout_ms=HOUR_MS, **options)
 
 

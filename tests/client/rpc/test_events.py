@@ -17,7 +17,7 @@ from coterie.gateway.events.matching import message
 from coterie.gateway.events.watchers import GOODBYE
 
 
-def told(index: int, seq: int = 0, *, is_last: bool = True) -> bytes:
+def reported(index: int, seq: int = 0, *, is_last: bool = True) -> bytes:
     """Return the bytes of an event. Only the last event of a log entry has the position."""
     fields = {
         "index": index,
@@ -43,7 +43,7 @@ def places(happenings: list[Event | Resync]) -> list[tuple[int, int]]:
 def test_bytes_may_arrive_in_any_pieces(step: int) -> None:
     """One by one, or all together."""
     feed = EventStream()
-    stream = OPENING + told(5) + b": still here\nid: 8\n\n" + told(9)
+    stream = OPENING + reported(5) + b": still here\nid: 8\n\n" + reported(9)
     happenings = []
     for at in range(0, len(stream), step):
         happenings += feed.feed(stream[at : at + step])
@@ -72,11 +72,11 @@ def test_a_keepalive_changes_the_position() -> None:
 def test_a_connection_closed_inside_an_entry_loses_and_repeats_nothing() -> None:
     """The entry is sent again, and known events are skipped."""
     feed = EventStream()
-    first = feed.feed(OPENING + told(5, 0, is_last=False) + told(5, 1, is_last=False)[:20])
+    first = feed.feed(OPENING + reported(5, 0, is_last=False) + reported(5, 1, is_last=False)[:20])
     assert places(first) == [(5, 0)]
     assert feed.after == 4
     feed.connected()
-    again = feed.feed(OPENING + told(5, 0, is_last=False) + told(5, 1) + told(6))
+    again = feed.feed(OPENING + reported(5, 0, is_last=False) + reported(5, 1) + reported(6))
     assert places(again) == [(5, 1), (6, 0)]
     assert feed.after == 6
 
@@ -92,7 +92,7 @@ def test_lost_events_are_reported() -> None:
 def test_a_goodbye_ends_the_connection_not_the_watch() -> None:
     """It continues at the next node."""
     feed = EventStream()
-    assert feed.feed(OPENING + told(5) + GOODBYE)[1:] == []
+    assert feed.feed(OPENING + reported(5) + GOODBYE)[1:] == []
     assert feed.is_over
     feed.connected()
     assert not feed.is_over
@@ -120,10 +120,10 @@ def test_unknown_members_are_kept_in_the_details() -> None:
 def test_invalid_data_ends_the_connection(nonsense: bytes) -> None:
     """The events before it are yielded, and the next node continues."""
     feed = EventStream()
-    assert places(feed.feed(OPENING + told(5) + nonsense + told(6))) == [(5, 0)]
+    assert places(feed.feed(OPENING + reported(5) + nonsense + reported(6))) == [(5, 0)]
     assert feed.is_over
     feed.connected()
-    assert places(feed.feed(OPENING + told(6))) == [(6, 0)]
+    assert places(feed.feed(OPENING + reported(6))) == [(6, 0)]
 
 
 @pytest.mark.parametrize("endless", [b"x" * 70_000, b"data: x\n" * 10_000])
@@ -148,12 +148,12 @@ def test_a_node_that_is_behind_does_not_reset_the_position() -> None:
 
 def test_events_are_lost_only_if_all_nodes_have_lost_them() -> None:
     """A restarted node has fewer events than the others."""
-    forgotten = OPENING + message("resync", {"lost_after": 4, "from": 9}, 9) + told(10)
+    forgotten = OPENING + message("resync", {"lost_after": 4, "from": 9}, 9) + reported(10)
     feed = EventStream(4, nodes=2)
     assert feed.feed(forgotten) == []
     assert (feed.is_over, feed.after) == (True, 4)
     feed.connected()
-    assert places(feed.feed(OPENING + told(5))) == [(5, 0)]
+    assert places(feed.feed(OPENING + reported(5))) == [(5, 0)]
     for is_last in (False, True):
         feed.connected()
         happenings = feed.feed(forgotten)
@@ -168,10 +168,10 @@ async def test_a_watch_continues_with_the_next_connection() -> None:
     head = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
     busy = b'{"code":"not_ready","definite":true,"retryable":true,"detail":"d"}'
     answers = [
-        head + OPENING + told(5) + told(6, 0, is_last=False),
+        head + OPENING + reported(5) + reported(6, 0, is_last=False),
         b"HTTP/1.1 503 x\r\nContent-Length: %d\r\n\r\n%s" % (len(busy), busy),
-        head + OPENING + told(6, 0, is_last=False) + told(6, 1) + GOODBYE,
-        head + OPENING + told(7),
+        head + OPENING + reported(6, 0, is_last=False) + reported(6, 1) + GOODBYE,
+        head + OPENING + reported(7),
     ]
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from coterie.client.refusals import SessionExpired
 from coterie.client.rpc.requests import Request, Response, path_of
 from coterie.client.rpc.retry import (
-    OVERDUE_MS_LEAST,
-    Breakage,
+    OVERDUE_MS_MIN,
     Call,
     Done,
     Endpoints,
     Failed,
+    FailureKind,
     Pause,
     Policy,
     Send,
@@ -64,9 +64,9 @@ class SequentialCall:
         """Report an HTTP response."""
         return self._next(self.call.answered(self._sent, status, headers, body, now_ms))
 
-    def broke(self, how: Breakage, why: str, now_ms: int) -> Step:
+    def failed(self, how: FailureKind, why: str, now_ms: int) -> Step:
         """Report a failure."""
-        return self._next(self.call.broke(self._sent, how, why, now_ms))
+        return self._next(self.call.failed(self._sent, how, why, now_ms))
 
     def resumed(self, now_ms: int) -> Step:
         """Report the end of a pause."""
@@ -119,7 +119,7 @@ class TestSending:
             connect_ms=200,
             timeout_ms=1_000,
             sent_ms=0,
-            pause_ms=OVERDUE_MS_LEAST,
+            pause_ms=OVERDUE_MS_MIN,
         )
 
     def test_a_request_without_a_body_has_no_content_type(self) -> None:
@@ -137,10 +137,10 @@ class TestSending:
         """A node may accept the connection and never respond."""
         call, step = begun(deadline_ms=1_600)
         assert step.timeout_ms == 800
-        second = call.broke("late", "no answer", 800)
+        second = call.failed("late", "no answer", 800)
         assert isinstance(second, Send)
         assert second.timeout_ms == 500
-        third = call.broke("late", "no answer", 1_300)
+        third = call.failed("late", "no answer", 1_300)
         assert isinstance(third, Send)
         assert third.timeout_ms == 300
         # A request that cannot be repeated gets the whole time.
@@ -203,8 +203,8 @@ class TestOverdue:
         call = one.call
         second = call.resumed(300)
         assert isinstance(second, Send)
-        assert call.broke(second, "unsent", "refused", 995) == Pause(None)
-        assert not error_in(call.broke(first, "late", "no answer", 1_000)).definite
+        assert call.failed(second, "unsent", "refused", 995) == Pause(None)
+        assert not error_in(call.failed(first, "late", "no answer", 1_000)).definite
         call = begun()[0].call
         second = call.resumed(300)
         assert isinstance(second, Send)
@@ -232,14 +232,14 @@ class TestSuccess:
     def test_a_response_has_the_body_the_index_and_both_times(self) -> None:
         """The sending times differ after a repeat."""
         call, _ = begun()
-        call.broke("lost", "reset", 5)
+        call.failed("lost", "reset", 5)
         step = call.answered(200, {"Coterie-Index": "17"}, b'{"token": 3}', 9)
         assert step == Done(Response(200, {"token": 3}, 17, "http://b:1", 0, 5))
 
     def test_attempts_without_effect_do_not_count_as_the_first(self) -> None:
         """Such as those to a cluster without a leader."""
         call, _ = begun()
-        call.broke("unsent", "refused", 5)
+        call.failed("unsent", "refused", 5)
         call.answered(503, {}, problem("no_leader"), 6_000)
         step = call.answered(200, {}, b"{}", 6_010)
         assert step == Done(Response(200, {}, None, "http://c:1", 6_000, 6_000))
@@ -265,9 +265,9 @@ class TestRepeating:
     def test_the_next_node_is_asked_immediately_if_one_is_unreachable(self) -> None:
         """There is a pause after all of them have failed."""
         call, _ = begun()
-        second = call.broke("unsent", "refused", 1)
-        third = call.broke("unsent", "refused", 2)
-        pause = call.broke("unsent", "refused", 3)
+        second = call.failed("unsent", "refused", 1)
+        third = call.failed("unsent", "refused", 2)
+        pause = call.failed("unsent", "refused", 3)
         again = call.resumed(13)
         assert [getattr(step, "endpoint", None) for step in (second, third, pause, again)] == [
             "http://b:1",
@@ -280,22 +280,22 @@ class TestRepeating:
     def test_repeats_have_the_same_key_and_body(self) -> None:
         """They take effect only once."""
         call, first = begun()
-        second = call.broke("lost", "reset", 1)
+        second = call.failed("lost", "reset", 1)
         assert isinstance(second, Send)
         assert (second.headers, second.body) == (first.headers, first.body)
 
     def test_a_write_without_a_key_is_not_repeated_if_it_may_have_taken_effect(self) -> None:
         """It is repeated after failures that certainly prevented it."""
         call, _ = begun(KEYLESS)
-        assert isinstance(call.broke("unsent", "refused", 1), Send)
-        error = error_in(call.broke("lost", "reset", 2))
+        assert isinstance(call.failed("unsent", "refused", 1), Send)
+        error = error_in(call.failed("lost", "reset", 2))
         assert isinstance(error, ConnectionLost)
         assert not error.definite
 
     def test_repeatable_requests_need_no_key(self) -> None:
         """Such as reads."""
         for request in (READ, Request("POST", "/v1/sessions/s/keepalive", is_repeatable=True)):
-            assert isinstance(begun(request)[0].broke("late", "slow", 1), Send)
+            assert isinstance(begun(request)[0].failed("late", "slow", 1), Send)
 
     def test_the_next_node_is_asked_if_one_has_no_leader(self) -> None:
         """Retry-After applies when all nodes have responded."""
@@ -322,9 +322,9 @@ class TestRepeating:
     def test_the_deadline_ends_the_repeats(self) -> None:
         """No pause lasts longer than the deadline."""
         call, _ = begun(urls="a:1", deadline_ms=20)
-        assert call.broke("unsent", "refused", 5) == Pause(10)
+        assert call.failed("unsent", "refused", 5) == Pause(10)
         assert isinstance(call.resumed(15), Send)
-        assert error_in(call.broke("unsent", "refused", 16)).code == "unreachable"
+        assert error_in(call.failed("unsent", "refused", 16)).code == "unreachable"
 
     def test_no_more_attempts_are_made_than_allowed(self) -> None:
         """Even if there are other nodes and time is left."""
@@ -333,8 +333,8 @@ class TestRepeating:
         first = (call_ := Call(READ, endpoints, policy, ConstantBackoff(), 10_000)).begin(0)
         assert isinstance(first, Send)
         call = SequentialCall(call_, first)
-        assert isinstance(call.broke("unsent", "refused", 1), Send)
-        assert isinstance(call.broke("unsent", "refused", 2), Failed)
+        assert isinstance(call.failed("unsent", "refused", 1), Send)
+        assert isinstance(call.failed("unsent", "refused", 2), Failed)
 
     def test_a_pause_beyond_the_deadline_ends_with_the_last_error(self) -> None:
         """Nothing is sent after the deadline."""
@@ -349,12 +349,12 @@ class TestDefiniteErrors:
     def test_only_definite_failures_make_a_definite_call(self) -> None:
         """All nodes have refused the connection."""
         call, _ = begun(urls="a:1", deadline_ms=5)
-        assert error_in(call.broke("unsent", "refused", 1)).definite
+        assert error_in(call.failed("unsent", "refused", 1)).definite
 
     def test_one_indefinite_attempt_makes_the_call_indefinite(self) -> None:
         """The last attempt certainly failed, but an earlier one may have succeeded."""
         call, _ = begun(urls="a:1,b:1", deadline_ms=5)
-        call.broke("lost", "reset", 1)
+        call.failed("lost", "reset", 1)
         error = error_in(call.answered(503, {}, problem("no_leader"), 2))
         assert isinstance(error, Timeout)
         assert "an earlier attempt may have succeeded" in error.detail
@@ -362,7 +362,7 @@ class TestDefiniteErrors:
     def test_a_refusal_by_the_cluster_is_final(self) -> None:
         """With the same key, it is the response to the first attempt."""
         call, _ = begun()
-        call.broke("lost", "reset", 1)
+        call.failed("lost", "reset", 1)
         error = error_in(call.answered(409, {}, problem("lock_held"), 2))
         assert (error.definite, error.code) == (True, "lock_held")
 
@@ -370,14 +370,14 @@ class TestDefiniteErrors:
     def test_a_refusal_by_one_node_is_not_final(self, code: str) -> None:
         """The first attempt may have reached a node with another feature level or other settings."""
         call, _ = begun()
-        call.broke("lost", "reset", 1)
+        call.failed("lost", "reset", 1)
         assert not error_in(call.answered(409, {}, problem(code), 2)).definite
 
     @pytest.mark.parametrize("status", [302, 403, 404, 429])
     def test_a_refusal_by_a_proxy_is_not_final(self, status: int) -> None:
         """The first attempt may have reached a node."""
         call, _ = begun()
-        call.broke("lost", "reset", 1)
+        call.failed("lost", "reset", 1)
         error = error_in(call.answered(status, {}, b"<html>", 2))
         assert isinstance(error, Timeout)
         assert f"responded with {status}" in error.detail
@@ -397,8 +397,8 @@ class TestDefiniteErrors:
     def test_a_failed_read_keeps_its_error(self) -> None:
         """It cannot have taken effect."""
         call, _ = begun(READ, urls="a:1,b:1", deadline_ms=5)
-        call.broke("lost", "reset", 1)
-        assert isinstance(error_in(call.broke("unsent", "refused", 2)), Definite)
+        call.failed("lost", "reset", 1)
+        assert isinstance(error_in(call.failed("unsent", "refused", 2)), Definite)
 
     @pytest.mark.parametrize(
         ("status", "code", "definite", "kind"),
@@ -512,7 +512,7 @@ def test_a_call_ends_with_the_right_error(
         now_ms += gap_ms
         if what == "broke":
             is_open = is_open or detail != "unsent"
-            end = call.broke(detail, "why", now_ms)  # type: ignore[arg-type]
+            end = call.failed(detail, "why", now_ms)  # type: ignore[arg-type]
         else:
             assert isinstance(what, int)
             assert isinstance(detail, bytes)
@@ -571,7 +571,7 @@ def test_a_call_with_overlapping_attempts_ends_with_the_right_error(
         elif what == "broke":
             now_ms += gap_ms
             is_open |= detail != "unsent"
-            step = call.broke(going.pop(which % len(going)), detail, "why", now_ms)  # type: ignore[arg-type]
+            step = call.failed(going.pop(which % len(going)), detail, "why", now_ms)  # type: ignore[arg-type]
         else:
             assert isinstance(what, int)
             assert isinstance(detail, bytes)

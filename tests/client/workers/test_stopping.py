@@ -22,14 +22,14 @@ PROGRAM = """
 import asyncio, sys, time
 from coterie import Client, SyncClient
 
-endpoint, shell, kind, how, grace = sys.argv[1:]
+endpoint, variant, kind, how, grace = sys.argv[1:]
 
 def work(held):
     print("begun", flush=True)
     if how == "ends":
         sys.stdin.readline()
     while how == "asks":
-        held.demand()
+        held.ensure_held()
         time.sleep(0.01)
     if how == "hangs":
         time.sleep(3_600)
@@ -54,7 +54,7 @@ async def main():
         await run(client, work_in_task)
         print("returned", flush=True)
 
-if shell == "asyncio":
+if variant == "asyncio":
     asyncio.run(main())
 else:
     with SyncClient(endpoint) as client:
@@ -103,7 +103,7 @@ async def is_held(served: ServedNode, kind: str) -> bool:
         return await client.election("g").leader() is not None
 
 
-async def is_left(served: ServedNode, kind: str) -> bool:
+async def is_interrupted(served: ServedNode, kind: str) -> bool:
     """Return whether the job or the task is not done yet."""
     async with Client(served.endpoint) as client:
         if kind == "worker":
@@ -111,19 +111,19 @@ async def is_left(served: ServedNode, kind: str) -> bool:
         return bool((await client.pool("p").show())["task_count"])
 
 
-@pytest.mark.parametrize("shell", ["asyncio", "sync"])
+@pytest.mark.parametrize("variant", ["asyncio", "sync"])
 @pytest.mark.parametrize("kind", ["worker", "runner"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
 async def test_work_in_progress_is_finished_after_a_signal(
-    served: ServedNode, shell: str, kind: str, number: signal.Signals
+    served: ServedNode, variant: str, kind: str, number: signal.Signals
 ) -> None:
     """Then `run` returns."""
-    async with running(PROGRAM, served.endpoint, shell, kind, "ends", "1h") as process:
+    async with running(PROGRAM, served.endpoint, variant, kind, "ends", "1h") as process:
         process.send_signal(number)
         out, err = await process.communicate(b"go on\n")
         assert (process.returncode, out, err) == (0, b"returned\n", b"")
     assert not await is_held(served, kind)
-    assert not await is_left(served, kind)
+    assert not await is_interrupted(served, kind)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -131,28 +131,28 @@ async def test_work_in_progress_is_finished_after_a_signal(
 async def test_work_is_released_after_the_grace_time(
     served: ServedNode, kind: str, how: str
 ) -> None:
-    """The function is cancelled, gets an error from `demand()`, or is left in its thread."""
-    shell, does = how.split()
-    async with running(PROGRAM, served.endpoint, shell, kind, does, "50ms") as process:
+    """The function is cancelled, gets an error from `ensure_held()`, or is left in its thread."""
+    variant, does = how.split()
+    async with running(PROGRAM, served.endpoint, variant, kind, does, "50ms") as process:
         process.send_signal(signal.SIGTERM)
         out, _ = await process.communicate()
         assert (process.returncode, out) == (0, b"returned\n")
     assert not await is_held(served, kind)
     if kind != "election":
-        assert await is_left(served, kind)
+        assert await is_interrupted(served, kind)
 
 
-@pytest.mark.parametrize("shell", ["asyncio", "sync"])
-async def test_a_second_signal_ends_the_grace_time(served: ServedNode, shell: str) -> None:
+@pytest.mark.parametrize("variant", ["asyncio", "sync"])
+async def test_a_second_signal_ends_the_grace_time(served: ServedNode, variant: str) -> None:
     """The work is released immediately."""
-    does = "waits" if shell == "asyncio" else "asks"
-    async with running(PROGRAM, served.endpoint, shell, "worker", does, "1h") as process:
+    does = "waits" if variant == "asyncio" else "asks"
+    async with running(PROGRAM, served.endpoint, variant, "worker", does, "1h") as process:
         process.send_signal(signal.SIGTERM)
         # Another signal, because two of the same kind may arrive as one.
         process.send_signal(signal.SIGINT)
         out, _ = await process.communicate()
         assert (process.returncode, out) == (0, b"returned\n")
-    assert await is_left(served, "worker")
+    assert await is_interrupted(served, "worker")
 
 
 async def test_a_program_with_a_blocked_event_loop_can_be_ended(served: ServedNode) -> None:
@@ -214,10 +214,10 @@ def work(held):
     print("begun", flush=True)
     try:
         while True:
-            held.demand()
+            held.ensure_held()
             time.sleep(0.01)
     except LockLost:
-        print("told", flush=True)
+        print("reported", flush=True)
         raise
 
 if signals == "own handler":
@@ -246,5 +246,5 @@ async def test_a_program_may_handle_signals_itself(
     async with running(HOSTED, served.endpoint, kind, signals) as process:
         process.send_signal(signal.SIGINT if signals == "off" else signal.SIGTERM)
         out, err = await process.communicate()
-        assert (process.returncode, out, err) == (7, b"told\n", b"")
+        assert (process.returncode, out, err) == (7, b"reported\n", b"")
     assert not await is_held(served, kind)

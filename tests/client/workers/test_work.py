@@ -215,23 +215,23 @@ class TestWorker:
         """The worker continues."""
         tube = client.tube("t")
         await tube.put("x")
-        said: list[Exception] = []
+        notified: list[Exception] = []
 
         def on_error(job: Job, error: Exception) -> Literal["bury"]:
-            said.append(error)
+            notified.append(error)
             worker.stop()
             return "bury"
 
         worker = client.worker("t", handle=handle, on_error=on_error)
         await worker.run()
-        assert [type(error) for error in said] == [RuntimeError]
+        assert [type(error) for error in notified] == [RuntimeError]
         assert (await tube.show())["buried"] == 1
 
     @pytest.mark.parametrize("is_async", [True, False])
     async def test_a_handler_that_hangs_has_failed(
         self, client: Client, is_async: bool, caplog: pytest.LogCaptureFixture
     ) -> None:
-        """After `max_run_time`. In a thread, `demand` raises an error."""
+        """After `max_run_time`. In a thread, `ensure_held` raises an error."""
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
 
@@ -240,7 +240,7 @@ class TestWorker:
 
         def ask(job: Job) -> None:
             while True:
-                job.demand()
+                job.ensure_held()
 
         def on_error(job: Job, error: Exception) -> Literal["bury"]:
             worker.stop()
@@ -257,7 +257,7 @@ class TestWorker:
         self, client: Client, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Its job is released, but no other is started before the thread has ended."""
-        monkeypatch.setattr(service, "NOTICE_S", 0.01)
+        monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
         tube = client.tube("t")
         await tube.put("hangs", ttr="1h")
         begun, may_end = threading.Event(), threading.Event()
@@ -268,7 +268,7 @@ class TestWorker:
             if job.body == "hangs" and job.attempt == 1:
                 may_end.wait(60)
                 with pytest.raises(LockLost):
-                    job.demand()
+                    job.ensure_held()
             done.append(job.body)
 
         worker = client.worker("t", handle=handle, max_run_time="20ms", retry="1ms")
@@ -322,8 +322,8 @@ class TestWorker:
         await working
         shown = (await client.call(Request("GET", f"/v1/jobs/{put.job}"))).body
         assert (shown["failures"], shown["last_error"]["type"]) == (3, "ValueError")
-        told = {record.getMessage().rpartition("; ")[2] for record in caplog.records}
-        assert {"buried after 3 failures", "moved to failed after 4 failures"} <= told
+        reported = {record.getMessage().rpartition("; ")[2] for record in caplog.records}
+        assert {"buried after 3 failures", "moved to failed after 4 failures"} <= reported
 
     async def test_a_job_that_killed_its_workers_is_buried(self, client: Client) -> None:
         """The handler is not called again."""
@@ -442,8 +442,8 @@ class TestRunner:
         """The tasks in progress are cancelled and not finished."""
         pool = client.pool("p")
         await pool.put(["a"])
-        runner = client.runner("p", ttl="1s", on_error=lambda task, error: said.append(error))
-        said: list[Exception] = []
+        runner = client.runner("p", ttl="1s", on_error=lambda task, error: notified.append(error))
+        notified: list[Exception] = []
         tokens: list[int] = []
         begun, cancelled = asyncio.Event(), asyncio.Event()
 
@@ -456,7 +456,7 @@ class TestRunner:
                     await asyncio.sleep(3_600)
                 finally:
                     with pytest.raises(LockLost):
-                        task.demand()
+                        task.ensure_held()
                     cancelled.set()
             runner.stop()
 
@@ -468,7 +468,7 @@ class TestRunner:
         await running
         assert len(tokens) == 2
         assert tokens[1] > tokens[0]
-        assert [type(error) for error in said] == [LockLost]
+        assert [type(error) for error in notified] == [LockLost]
         assert (await pool.show())["task_count"] == 0
 
     async def test_a_failing_task_is_not_retried_immediately(
@@ -574,16 +574,16 @@ class TestRunner:
     ) -> None:
         """It is not started again immediately."""
         await client.pool("p").put(["a"])
-        said: list[Exception] = []
+        notified: list[Exception] = []
 
         def on_error(task: Task | None, error: Exception) -> None:
-            said.append(error)
+            notified.append(error)
             runner.stop()
 
         runner = client.runner("p", on_error=on_error)
         runner.task(do)
         await runner.run()
-        assert [type(error) for error in said] == [RuntimeError]
+        assert [type(error) for error in notified] == [RuntimeError]
 
     async def test_a_runner_waits_until_its_pool_exists(self, client: Client) -> None:
         """Runners may start before the first tasks are put."""
@@ -654,26 +654,26 @@ class TestRunner:
                     await asyncio.sleep(3_600)
                 except asyncio.CancelledError:
                     with pytest.raises(LockLost, match="taken away"):
-                        task.demand()
+                        task.ensure_held()
                     await asyncio.to_thread(has_put.wait)
                     await asyncio.sleep(0.1)
                     story.append("ends")
                     raise
 
-        def told(task: Task) -> None:
+        def reported(task: Task) -> None:
             story.append("begins")
             if len(story) == 1:
                 while task.state == "held":
                     time.sleep(0.001)
                 with pytest.raises(LockLost, match="taken away"):
-                    task.demand()
+                    task.ensure_held()
                 has_put.wait()
                 time.sleep(0.1)
                 story.append("ends")
 
         runners = [client.runner("p", tick="10ms") for _ in range(2)]
         for runner in runners:
-            runner.task(cancelled if kind == "async" else told)
+            runner.task(cancelled if kind == "async" else reported)
         running = [asyncio.create_task(runner.run()) for runner in runners]
 
         async def has_story(count: int) -> bool:
@@ -725,12 +725,12 @@ class TestElection:
 
     async def test_a_deposed_leader_becomes_a_candidate_again(self, client: Client) -> None:
         """Both callbacks are called."""
-        told: list[str] = []
+        reported: list[str] = []
         election = client.election(
             "g",
             ttl="1s",
-            on_elected=lambda token: told.append("elected"),
-            on_deposed=lambda token: told.append("deposed"),
+            on_elected=lambda token: reported.append("elected"),
+            on_deposed=lambda token: reported.append("deposed"),
         )
         elected = asyncio.Queue[int]()
 
@@ -746,7 +746,7 @@ class TestElection:
         assert await elected.get() > first
         election.stop()
         await running
-        assert told == ["elected", "deposed"] * 2
+        assert reported == ["elected", "deposed"] * 2
         assert await election.leader() is None
 
     async def test_the_next_candidate_is_elected(self, client: Client) -> None:
@@ -846,11 +846,11 @@ class Delayed(InterceptedClient):
 
 async def test_a_touch_refused_after_the_end_is_not_a_loss(served: ServedNode) -> None:
     """The job was deleted, and the response has not arrived when a touch is refused."""
-    told: list[str] = []
+    reported: list[str] = []
     async with Delayed(served.endpoint, "/delete") as client:
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
-        [job] = await tube.reserve(on_state=told.append)
+        [job] = await tube.reserve(on_state=reported.append)
         job.keep(asyncio.current_task())
         doing = asyncio.create_task(job.done())
         await client.reached.wait()
@@ -859,7 +859,7 @@ async def test_a_touch_refused_after_the_end_is_not_a_loss(served: ServedNode) -
             await asyncio.sleep(0)
         client.may_go_on.set()
         await doing
-    assert told == []
+    assert reported == []
     assert job.state == "free"
 
 
@@ -907,21 +907,21 @@ async def test_an_unknown_ticket_does_not_block_the_queue(served: ServedNode) ->
 async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -> None:
     """The session is not lost."""
 
-    class Deaf(InterceptedClient):
-        deaf = False
+    class Disconnected(InterceptedClient):
+        is_disconnected = False
         asked = 0
 
         async def call(self, request: Request, **options: Any) -> Response:
-            if self.deaf and request.path.endswith("/work"):
+            if self.is_disconnected and request.path.endswith("/work"):
                 self.asked += 1
                 raise Timeout("nobody leads")
             return await super().call(request, **options)
 
-    said: list[Exception] = []
-    async with Deaf(served.endpoint) as client:
+    notified: list[Exception] = []
+    async with Disconnected(served.endpoint) as client:
         await client.pool("p").put(["one"])
         begun, may_end = asyncio.Event(), asyncio.Event()
-        runner = client.runner("p", tick="10ms", on_error=lambda _, error: said.append(error))
+        runner = client.runner("p", tick="10ms", on_error=lambda _, error: notified.append(error))
         times = 0
 
         @runner.task
@@ -934,14 +934,14 @@ async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -
 
         running = asyncio.create_task(runner.run())
         await begun.wait()
-        client.deaf = True
+        client.is_disconnected = True
         while client.asked < 2:
             await asyncio.sleep(0.01)
-        client.deaf = False
+        client.is_disconnected = False
         may_end.set()
         await running
     assert times == 1
-    assert {type(error) for error in said} == {Timeout}
+    assert {type(error) for error in notified} == {Timeout}
 
 
 async def test_an_exception_in_on_error_is_logged(

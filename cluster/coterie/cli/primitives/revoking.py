@@ -18,7 +18,7 @@ from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, new_key
-from coterie.client.rpc.retry import POLL_MS_MOST
+from coterie.client.rpc.retry import POLL_MS_MAX
 from coterie.errors import CoterieError, Indefinite, Refused
 
 if TYPE_CHECKING:
@@ -87,8 +87,8 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
 def _wait(client: BlockingClient, path: str, body: FieldValues, until_ms: int | None) -> int | None:
     """Wait for the end of a revoked grant; return None, or its remaining time at the deadline."""
     while True:
-        left_ms = POLL_MS_MOST + 1 if until_ms is None else max(0, until_ms - now_ms())
-        wait_ms = min(left_ms, POLL_MS_MOST)
+        left_ms = POLL_MS_MAX + 1 if until_ms is None else max(0, until_ms - now_ms())
+        wait_ms = min(left_ms, POLL_MS_MAX)
         try:
             status = client.call(Request("POST", path, body, key=new_key(), wait_ms=wait_ms)).body
         except CoterieError as error:

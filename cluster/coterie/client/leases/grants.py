@@ -16,7 +16,7 @@ from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, LocalLock, SessionLease
 from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.retry import POLL_MS_MOST, ClientClosed, is_refused
+from coterie.client.rpc.retry import POLL_MS_MAX, ClientClosed, is_refused
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 T = TypeVar("T")
@@ -109,7 +109,7 @@ class HeldBySession(Acquirable):
         if renewer.state == "lost":
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
             await asyncio.sleep(0)
-            renewer.demand()
+            renewer.ensure_held()
         with CancelScope(renewer) as scope:
             grant = None
             while grant is None:
@@ -168,7 +168,7 @@ class HeldBySession(Acquirable):
         make_request = self._acquire_request()
         while True:
             all_left_ms = max(0, until_ms - self._connection.clock())
-            left_ms = min(all_left_ms, POLL_MS_MOST)
+            left_ms = min(all_left_ms, POLL_MS_MAX)
             request = make_request(wait_ms=left_ms)
             key = cast(str, request.key)
             self._session.acquiring[key] = self._queue_name
@@ -201,7 +201,7 @@ class HeldBySession(Acquirable):
                 ):
                     # Do not wait until the next renewal reports it.
                     self._renewer.lose(error.detail)
-                    self._renewer.demand()
+                    self._renewer.ensure_held()
                 raise
             finally:
                 del self._session.acquiring[key]

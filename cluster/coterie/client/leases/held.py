@@ -117,7 +117,7 @@ class Held:
         own = self._own()
         return own._renewer.left_ms if own._state in {"held", "grace"} else 0
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if it is held.
 
         Raises:
@@ -126,9 +126,12 @@ class Held:
         Examples:
             >>> async with session.lock("orders") as lock:
             ...     for row in range(1000):
-            ...         lock.demand()  # sends no request
+            ...         lock.ensure_held()  # sends no request
         """
         self._current_grant()
+
+    # Its name in release 0.2.0.
+    demand = ensure_held
 
     # For subclasses, and the rest of this module.
 
@@ -388,7 +391,7 @@ class Attempt(Held):
     failures: int
 
     async def __aenter__(self) -> Self:
-        self.demand()
+        self.ensure_held()
         self._enter_scope()
         return self
 
@@ -461,7 +464,7 @@ class HeldObjects:
 
 
 def interrupt(held: Held, reason: str) -> None:
-    """Let `demand` and `token` raise `LockLost` in a thread that should end.
+    """Let `ensure_held` and `token` raise `LockLost` in a thread that should end.
 
     The object is still held, and has to be released.
     """

@@ -102,7 +102,7 @@ class Owner:
 
 
 class LeaseRenewer:
-    """Renews one lease. Use it in one event loop; `state` and `demand` work in any thread.
+    """Renews one lease. Use it in one event loop; `state` and `ensure_held` work in any thread.
 
     Args:
         lease: the lease as it was granted.
@@ -172,7 +172,7 @@ class LeaseRenewer:
             return not self.was_refused and self.clock() < self.lease.lost_at_ms
         return self.state != "lost"
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if the lease is not lost.
 
         Raises:
@@ -200,14 +200,14 @@ class LeaseRenewer:
             LockLost: the lease was lost.
         """
         while self.state != "held":
-            self.demand()
+            self.ensure_held()
             self._changed.clear()
             await self._changed.wait()
 
     async def renew_now(self) -> None:
         """Renew the lease, and raise the errors of the renewal."""
         assert self._renew is not None, "it cannot be renewed"
-        self.demand()
+        self.ensure_held()
         self.lease.renewed(await self._renew(self.lease.interval_ms), self.clock())
         self.check()
 

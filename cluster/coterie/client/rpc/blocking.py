@@ -23,8 +23,8 @@ from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
-    ANSWER_BYTES_MAX,
-    Broken,
+    RESPONSE_BYTES_MAX,
+    AttemptFailed,
     Call,
     Done,
     Endpoints,
@@ -75,16 +75,16 @@ class BlockingClient:
         """
         if not request.wait_ms:
             return self._call(request, self._timeout_ms)
-        asking = short_polls(request, now_ms)
-        poll = next(asking)
+        polls = short_polls(request, now_ms)
+        poll = next(polls)
         while True:
             try:
-                answer = self._call(poll, self._timeout_ms)
+                response = self._call(poll, self._timeout_ms)
             except Refused as error:
-                poll = asking.throw(error)
+                poll = polls.throw(error)
                 continue
             try:
-                poll = asking.send(answer)
+                poll = polls.send(response)
             except StopIteration as end:
                 return cast("Response", end.value)
 
@@ -104,7 +104,7 @@ class BlockingClient:
 
     def _compare_endpoints(self) -> None:
         probes = self._endpoints.probes(now_ms())
-        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         for probe in probes:
             threading.Thread(target=self._attempt, args=(probe, ended), daemon=True).start()
         results: dict[str, object] = {probe.endpoint: None for probe in probes}
@@ -127,7 +127,7 @@ class BlockingClient:
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
-        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         step = call.begin(now_ms())
         while not isinstance(step, Done | Failed):
             if isinstance(step, Send):
@@ -141,25 +141,27 @@ class BlockingClient:
                     raise Timeout("no response in time; check the name service") from None
                 step = call.resumed(now_ms())
                 continue
-            if isinstance(outcome, Broken):
-                step = call.broke(sent, outcome.how, outcome.why, now_ms())
+            if isinstance(outcome, AttemptFailed):
+                step = call.failed(sent, outcome.how, outcome.why, now_ms())
             else:
                 step = call.answered(sent, *outcome, now_ms())
         if isinstance(step, Failed):
             raise step.error
-        return step.answer
+        return step.response
 
-    def _attempt(self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | Broken]]) -> None:
+    def _attempt(
+        self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]]
+    ) -> None:
         try:
             ended.put((step, self._exchange(step)))
-        except Broken as broken:
+        except AttemptFailed as broken:
             ended.put((step, broken))
 
     def _exchange(self, step: Send) -> RawResponse:
         """Send one HTTP request on a new connection, and read the response.
 
         Raises:
-            Broken: the response is missing or incomplete.
+            AttemptFailed: the response is missing or incomplete.
         """
         until_ms = now_ms() + step.timeout_ms
         url = urlsplit(step.endpoint)
@@ -173,15 +175,19 @@ class BlockingClient:
             body = b""
             while part := response.read1(65_536):
                 body += part
-                if len(body) > ANSWER_BYTES_MAX:
-                    raise Broken("lost", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+                if len(body) > RESPONSE_BYTES_MAX:
+                    raise AttemptFailed(
+                        "lost", f"the response is larger than {RESPONSE_BYTES_MAX} bytes"
+                    )
                 connected.settimeout(_left_s(until_ms))
             if response.length:
-                raise Broken("lost", "the connection was closed in the middle of the response")
+                raise AttemptFailed(
+                    "lost", "the connection was closed in the middle of the response"
+                )
         except TimeoutError as error:
-            raise Broken("late", f"no response within {roughly(step.timeout_ms)}") from error
+            raise AttemptFailed("late", f"no response within {roughly(step.timeout_ms)}") from error
         except (OSError, http.client.HTTPException, ValueError) as error:
-            raise Broken("lost", _reason(error)) from error
+            raise AttemptFailed("lost", _reason(error)) from error
         finally:
             connection.close()
         return response.status, cast("Mapping[str, str]", response.headers), body
@@ -192,9 +198,9 @@ class BlockingClient:
         try:
             made = socket.create_connection((host, port), step.connect_ms / 1_000)
         except TimeoutError as error:
-            raise Broken("unsent", f"no connection within {step.connect_ms} ms") from error
+            raise AttemptFailed("unsent", f"no connection within {step.connect_ms} ms") from error
         except OSError as error:
-            raise Broken("unsent", _reason(error)) from error
+            raise AttemptFailed("unsent", _reason(error)) from error
         # The header and the body are sent separately.
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         made.settimeout(_left_s(until_ms))
@@ -205,7 +211,7 @@ class BlockingClient:
             return context.wrap_socket(made, server_hostname=host)
         except OSError as error:
             made.close()
-            raise Broken("unsent", _reason(error)) from error
+            raise AttemptFailed("unsent", _reason(error)) from error
 
 
 def _left_s(until_ms: int) -> float:

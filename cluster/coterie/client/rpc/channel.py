@@ -24,7 +24,7 @@ from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEX
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.exchange import Exchange
 from coterie.client.rpc.requests import Request
-from coterie.client.rpc.retry import ANSWER_BYTES_MAX, CLUSTER, Broken
+from coterie.client.rpc.retry import CLUSTER, RESPONSE_BYTES_MAX, AttemptFailed
 from coterie.net import websocket
 from coterie.net.keepalive import keep_alive
 
@@ -74,7 +74,7 @@ class Channel(asyncio.Protocol):
 
     Attributes:
         cluster_id: the cluster of its node; before the handshake, the required one, or None.
-        heard_at: loop time of the last message; 0 if there was none.
+        received_at: loop time of the last message; 0 if there was none.
         opening: the task that connects.
         closed: completes when the socket is closed.
     """
@@ -91,7 +91,7 @@ class Channel(asyncio.Protocol):
     ) -> None:
         self.endpoint = endpoint
         self.cluster_id = cluster_id
-        self.heard_at = 0.0
+        self.received_at = 0.0
         self._callbacks = callbacks
         self._tls = tls
         self._token = token
@@ -100,7 +100,7 @@ class Channel(asyncio.Protocol):
         self._key = base64.b64encode(os.urandom(16))
         self._authorization: dict[str, str] = {}
         self._head = b""
-        self._frames = websocket.FrameReader(ANSWER_BYTES_MAX, is_masked=False)
+        self._frames = websocket.FrameReader(RESPONSE_BYTES_MAX, is_masked=False)
         self._exchanges: dict[int, Exchange] = {}
         # Operations and cancellations, by id.
         self._unsent: dict[int, bytes] = {}
@@ -119,7 +119,7 @@ class Channel(asyncio.Protocol):
         """Return whether it accepts another request."""
         if now > self._confirm_by:
             self._confirm_by = math.inf
-            if not self.heard_at:
+            if not self.received_at:
                 self._callbacks.on_unsupported(self.endpoint)
             self.retire()
         elif not self._exchanges and now > self._used_at + IDLE_S:
@@ -162,7 +162,7 @@ class Channel(asyncio.Protocol):
 
         A new channel may only be waiting for an election. It stays if it confirms its cancellations.
         """
-        if 0 < self.heard_at <= since:
+        if 0 < self.received_at <= since:
             self.retire()
 
     def retire(self) -> None:
@@ -188,7 +188,7 @@ class Channel(asyncio.Protocol):
         self._is_open = False
         self._pass_to_http(list(self._unsent))
         while self._exchanges:
-            self._exchanges.pop(next(iter(self._exchanges))).end(Broken("lost", why))
+            self._exchanges.pop(next(iter(self._exchanges))).end(AttemptFailed("lost", why))
 
     # Opening.
 
@@ -230,7 +230,7 @@ class Channel(asyncio.Protocol):
 
     def _fail(self, why: str) -> None:
         """Close. If the channel has never worked, the node or a proxy may not support it."""
-        if not self.heard_at and not self._is_closed:
+        if not self.received_at and not self._is_closed:
             self._callbacks.on_unsupported(self.endpoint)
         self.close(why)
 
@@ -306,7 +306,7 @@ class Channel(asyncio.Protocol):
             self._fail(f"invalid response: {error}")
 
     def _receive(self, items: list[_Item]) -> None:
-        self.heard_at = self._used_at = self._loop.time()
+        self.received_at = self._used_at = self._loop.time()
         self._confirm_by = math.inf
         pushes: list[Push] = []
         for item in items:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from coterie.client.rpc.retry import Breakage, Broken, RawResponse, Send
+from coterie.client.rpc.retry import AttemptFailed, FailureKind, RawResponse, Send
 
 
 class Exchange:
@@ -27,23 +27,23 @@ class Exchange:
         self.withdraw: Callable[[int], bool] | None = None
         self.id = 0
         self.task: asyncio.Task[None] | None = None
-        self.result: RawResponse | Broken | Exception | None = None
+        self.result: RawResponse | AttemptFailed | Exception | None = None
         self.woken: asyncio.Future[None] | None = None
 
-    def end(self, result: RawResponse | Broken | Exception) -> None:
+    def end(self, result: RawResponse | AttemptFailed | Exception) -> None:
         """Set the result, and wake the caller."""
         self.result, self.withdraw = result, None
         if self.woken is not None:
             wake(self.woken)
 
-    def cancel(self, how: Breakage = "lost", why: str = "the response was overdue") -> None:
+    def cancel(self, how: FailureKind = "lost", why: str = "the response was overdue") -> None:
         """End without a response, unless it has ended."""
         if self.result is None:
             if self.task is not None:
                 self.task.cancel()
             elif self.withdraw is not None and not self.withdraw(self.id):
                 how = "unsent"
-            self.end(Broken(how, why))
+            self.end(AttemptFailed(how, why))
 
 
 def wake(woken: asyncio.Future[None]) -> None:

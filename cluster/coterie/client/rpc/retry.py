@@ -8,7 +8,7 @@ next step. Times are milliseconds of one monotonic clock.
     while not isinstance(step, Done | Failed):
         Send  -> start an attempt
         Pause -> start nothing
-        An attempt ends -> step = call.answered(sent, …) | call.broke(sent, …)
+        An attempt ends -> step = call.answered(sent, …) | call.failed(sent, …)
         None ends within `pause_ms` -> step = call.resumed(now_ms)
 
 If a node does not respond soon, the next one is asked as well, and the first response counts.
@@ -43,19 +43,19 @@ KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
 # Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
 # 30 s.
-POLL_MS_MOST = 20_000
+POLL_MS_MAX = 20_000
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 # Maximum size of a response. Nodes send a few megabytes at most.
-ANSWER_BYTES_MAX = 64 << 20
+RESPONSE_BYTES_MAX = 64 << 20
 # The time for an attempt is not halved below this; fewer nodes are asked instead.
-ATTEMPT_MS_LEAST = 500
+ATTEMPT_MS_MIN = 500
 # The next node is asked as well if a response takes longer than this, and several times longer than usual.
 # If all nodes are slow, more requests would make them slower.
-OVERDUE_MS_LEAST = 300
+OVERDUE_MS_MIN = 300
 OVERDUE_TIMES = 4
 # Endpoints have this time to name their cluster, or longer if responses are usually slow.
-COMPARISON_MS_LEAST = 500
-_PROBLEM_WORDS = frozenset(
+COMPARISON_MS_MIN = 500
+_PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
 )
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
@@ -127,7 +127,7 @@ class Pause(msgspec.Struct, frozen=True):
 class Done(msgspec.Struct, frozen=True):
     """Step: the call succeeded."""
 
-    answer: Response
+    response: Response
 
 
 @final
@@ -138,17 +138,17 @@ class Failed(msgspec.Struct, frozen=True):
 
 
 Step = Send | Pause | Done | Failed
-Breakage = Literal["unsent", "lost", "late"]
+FailureKind = Literal["unsent", "lost", "late"]
 RawResponse = tuple[int, Mapping[str, str], bytes]
 """Status, headers and body."""
 
 
-class Broken(Exception):
-    """An attempt has ended without a response; see `Call.broke`."""
+class AttemptFailed(Exception):
+    """An attempt has ended without a response; see `Call.failed`."""
 
-    def __init__(self, how: Breakage, why: str):
+    def __init__(self, how: FailureKind, why: str):
         super().__init__(why)
-        self.how: Breakage = how
+        self.how: FailureKind = how
         self.why = why
 
 
@@ -233,7 +233,7 @@ class Endpoints:
     @property
     def overdue_ms(self) -> int:
         """Time without a response after which another node is asked as well."""
-        return max(OVERDUE_MS_LEAST, int(OVERDUE_TIMES * self._typical_ms))
+        return max(OVERDUE_MS_MIN, int(OVERDUE_TIMES * self._typical_ms))
 
     def next(self, asked: Container[str]) -> str | None:
         """Return the next node that is not one of these, or None."""
@@ -243,7 +243,7 @@ class Endpoints:
 
     def probes(self, now_ms: int) -> list[Send]:
         """Return the requests for `compare`, to be sent at the same time."""
-        limit_ms = max(COMPARISON_MS_LEAST, self.overdue_ms)
+        limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
         # Most of these connections would never be used again.
         headers = {"Connection": "close"}
         return [
@@ -298,12 +298,12 @@ class Call:
         self._deadline_ms = deadline_ms
         self._attempts = 0
         # Attempts in progress, by endpoint.
-        self._asked: dict[str, Send] = {}
+        self._in_progress: dict[str, Send] = {}
         self._tried: set[str] = set()
         self._error: CoterieError | None = None
         # Sending times of failed attempts that may have taken effect. After such an attempt, only a
         # response of the cluster to the same key is definite.
-        self._open_ms: list[int] = []
+        self._unknown_ms: list[int] = []
 
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
@@ -311,8 +311,8 @@ class Call:
 
     def resumed(self, now_ms: int) -> Step:
         """Return the next step if no attempt has ended within `pause_ms`."""
-        url = self._endpoints.next(self._tried | self._asked.keys())
-        if url is None or (self._asked and self._attempts >= self._policy.attempts_max):
+        url = self._endpoints.next(self._tried | self._in_progress.keys())
+        if url is None or (self._in_progress and self._attempts >= self._policy.attempts_max):
             return Pause(None)
         return self._send(url, now_ms)
 
@@ -320,7 +320,7 @@ class Call:
         self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
     ) -> Step:
         """Return the next step after an HTTP response."""
-        del self._asked[sent.endpoint]
+        del self._in_progress[sent.endpoint]
         found = headers.get(CLUSTER)
         is_known = self._endpoints.cluster.accepts(found)
         if not is_known or (found is not None and self._cluster_id not in (None, found)):
@@ -330,15 +330,15 @@ class Call:
         problem = problem_in(body)
         error = error_of(status, problem, sent.endpoint)
         if status in {408, 502, 503, 504} and (problem is None or error.retryable):
-            return self._again(sent, error, _retry_after_ms(headers), now_ms)
-        self._endpoints.answered(sent.endpoint, self._asked, None)
+            return self._retry(sent, error, _retry_after_ms(headers), now_ms)
+        self._endpoints.answered(sent.endpoint, self._in_progress, None)
         if status >= 500 or problem is None or error.code in NODE_CODES:
             return Failed(self._final(error))
         # A refusal by the state machine is final, even after attempts with an unknown outcome: all attempts with
         # the same key get the same response.
         return Failed(error)
 
-    def broke(self, sent: Send, how: Breakage, why: str, now_ms: int) -> Step:
+    def failed(self, sent: Send, how: FailureKind, why: str, now_ms: int) -> Step:
         """Return the next step after an attempt without a response.
 
         Args:
@@ -347,19 +347,21 @@ class Call:
             why: the reason, for error messages.
             now_ms: the current time.
         """
-        del self._asked[sent.endpoint]
+        del self._in_progress[sent.endpoint]
         detail = f"{sent.endpoint}: {why}"
         if how == "unsent":
-            return self._again(sent, Definite(detail, code="unreachable"), 0, now_ms)
+            return self._retry(sent, Definite(detail, code="unreachable"), 0, now_ms)
         error = Timeout(detail) if how == "late" else ConnectionLost(detail)
-        return self._again(sent, error, 0, now_ms)
+        return self._retry(sent, error, 0, now_ms)
 
     def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
         """Fail after a response of another cluster, or a late one of a replaced cluster."""
         self._endpoints.failed(sent.endpoint)
         detail = f"{sent.endpoint} belongs to another cluster: {cluster_id}"
         was_refused = (problem_in(body) or {}).get("code") == WrongCluster.code
-        if self._request.is_read or (was_refused and not self._open_ms and not self._asked):
+        if self._request.is_read or (
+            was_refused and not self._unknown_ms and not self._in_progress
+        ):
             return Failed(WrongCluster(detail))
         return Failed(
             Indefinite(f"{detail}; an attempt may have succeeded", code=WrongCluster.code)
@@ -372,13 +374,13 @@ class Call:
             decoded = _decode_object(body) if body else {}
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             detail = f"{sent.endpoint}: invalid response: {error}"
-            return self._again(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
+            return self._retry(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
         took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
-        self._endpoints.answered(sent.endpoint, self._asked, took_ms)
+        self._endpoints.answered(sent.endpoint, self._in_progress, took_ms)
         first_sent_ms = sent.sent_ms
         if self._attempts > 1:
-            in_progress_ms = (other.sent_ms for other in self._asked.values())
-            first_sent_ms = min([sent.sent_ms, *in_progress_ms, *self._open_ms])
+            in_progress_ms = (other.sent_ms for other in self._in_progress.values())
+            first_sent_ms = min([sent.sent_ms, *in_progress_ms, *self._unknown_ms])
         return Done(
             Response(
                 status=status,
@@ -394,7 +396,7 @@ class Call:
     def _send(self, endpoint: str, now_ms: int) -> Step:
         timeout_ms = self._attempt_ms(now_ms)
         if timeout_ms <= 0:
-            if self._asked:
+            if self._in_progress:
                 return Pause(None)
             late = Definite("the deadline passed before the request was sent", code="deadline")
             return Failed(self._final(self._error or late))
@@ -411,7 +413,7 @@ class Call:
             headers["Authorization"] = f"Bearer {self._request.bearer}"
         if self._request.traceparent is not None:
             headers["traceparent"] = self._request.traceparent
-        sent = self._asked[endpoint] = Send(
+        sent = self._in_progress[endpoint] = Send(
             endpoint=endpoint,
             method=self._request.method,
             path=self._request.path,
@@ -425,24 +427,26 @@ class Call:
         )
         return sent
 
-    def _again(self, sent: Send, error: CoterieError, asked_pause_ms: int, now_ms: int) -> Step:
+    def _retry(self, sent: Send, error: CoterieError, retry_after_ms: int, now_ms: int) -> Step:
         """Return the next step after a failed attempt: another node, a pause, or the end."""
         self._error = error
         self._endpoints.failed(sent.endpoint)
         self._tried.add(sent.endpoint)
         if not error.definite:
-            self._open_ms.append(sent.sent_ms)
+            self._unknown_ms.append(sent.sent_ms)
             if not self._request.may_repeat:
                 return Failed(self._final(error))
         if self._attempts < self._policy.attempts_max:
             # A node without a leader may be disconnected from the others: ask all nodes before a pause.
-            if (untried := self._endpoints.next(self._tried | self._asked.keys())) is not None:
+            if (
+                untried := self._endpoints.next(self._tried | self._in_progress.keys())
+            ) is not None:
                 return self._send(untried, now_ms)
             self._tried.clear()
-            pause_ms = max(self._backoff.next_ms(), min(asked_pause_ms, self._policy.pause_most_ms))
+            pause_ms = max(self._backoff.next_ms(), min(retry_after_ms, self._policy.pause_most_ms))
             if now_ms + pause_ms < self._deadline_ms:
                 return Pause(pause_ms)
-        return Pause(None) if self._asked else Failed(self._final(error))
+        return Pause(None) if self._in_progress else Failed(self._final(error))
 
     def _attempt_ms(self, now_ms: int) -> int:
         """Return the time limit of an attempt that starts now.
@@ -451,16 +455,16 @@ class Call:
         connection and never respond.
         """
         wait_ms, left_ms = self._request.wait_ms, self._deadline_ms - now_ms
-        patience_ms = left_ms - wait_ms
+        limit_ms = left_ms - wait_ms
         if self._request.may_repeat and len(self._tried) + 1 < len(self._endpoints):
-            patience_ms = max(ATTEMPT_MS_LEAST, patience_ms // 2)
-        return min(self._policy.attempt_ms + wait_ms, patience_ms + wait_ms, left_ms)
+            limit_ms = max(ATTEMPT_MS_MIN, limit_ms // 2)
+        return min(self._policy.attempt_ms + wait_ms, limit_ms + wait_ms, left_ms)
 
     def _final(self, error: CoterieError) -> CoterieError:
         """Return the error of the whole call for the last failure."""
         if self._request.is_read:
             return error
-        if error.definite and (self._open_ms or self._asked):
+        if error.definite and (self._unknown_ms or self._in_progress):
             return Timeout(f"{error.detail}; an earlier attempt may have succeeded")
         if isinstance(error, Definite) and not error.definite:
             # Such as a leader that was deposed during the request. The class must not claim more.
@@ -489,7 +493,7 @@ def short_polls(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, 
     until_ms = clock() + request.wait_ms
     left_ms, number = request.wait_ms, 0
     while True:
-        wait_ms, number = min(left_ms, POLL_MS_MOST), number + 1
+        wait_ms, number = min(left_ms, POLL_MS_MAX), number + 1
         left_ms -= wait_ms
         poll = msgspec.structs.replace(
             request,
@@ -498,7 +502,7 @@ def short_polls(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, 
             wait_ms=wait_ms,
         )
         try:
-            answer = yield poll
+            response = yield poll
         except Refused as error:
             if isinstance(error, Withdrawn):
                 # The connection was closed, and the client still waits.
@@ -508,9 +512,9 @@ def short_polls(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, 
             if left_ms <= 0:
                 raise
             continue
-        nothing = [] in (answer.body.get("jobs"), answer.body.get("tasks"))
+        nothing = [] in (response.body.get("jobs"), response.body.get("tasks"))
         if not nothing or left_ms <= 0:
-            return answer
+            return response
 
 
 def _key_of(key: str, number: int) -> str:
@@ -544,7 +548,7 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
     if code in FAILURES:
         error = FAILURES[code](detail, definite=definite)
     elif status < 500:
-        reason = {key: value for key, value in problem.items() if key not in _PROBLEM_WORDS}
+        reason = {key: value for key, value in problem.items() if key not in _PROBLEM_MEMBERS}
         kind = REFUSALS.get(code)
         if kind is None:
             error = Refused(detail, code=code, status=status, reason=reason)

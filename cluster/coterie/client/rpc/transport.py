@@ -27,14 +27,14 @@ from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
 from coterie.client.rpc.exchange import Exchange, wake
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.retry import (
-    ANSWER_BYTES_MAX,
     CLUSTER,
-    Breakage,
-    Broken,
+    RESPONSE_BYTES_MAX,
+    AttemptFailed,
     Call,
     ClientClosed,
     Endpoints,
     Failed,
+    FailureKind,
     Pause,
     RawResponse,
     Send,
@@ -140,7 +140,7 @@ class Transport:
                 await self._cancel(exchanges, request)
         if type(step) is Failed:
             raise step.error
-        return step.answer
+        return step.response
 
     def _start(self, sent: Send, request: Request, now: float) -> Exchange:
         """Start an attempt.
@@ -167,12 +167,12 @@ class Transport:
             status, headers, body = result
             return call.answered(sent, status, headers, body, self._clock())
         assert result is not None
-        if not isinstance(result, Broken):
+        if not isinstance(result, AttemptFailed):
             raise result
         if result.how != "lost":
             self.node_is_silent(sent.endpoint, exchange.began)
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
-        return call.broke(sent, result.how, why, self._clock())
+        return call.failed(sent, result.how, why, self._clock())
 
     async def _cancel(self, exchanges: list[Exchange], request: Request) -> None:
         for exchange in exchanges:
@@ -205,10 +205,10 @@ class Transport:
         alarm = self._alarms.get(tick)
         if alarm is None:
             alarm = self._alarms[tick] = set()
-            self.loop.call_at(tick * TICK_S, self._ring, tick)
+            self.loop.call_at(tick * TICK_S, self._wake_tick, tick)
         return alarm
 
-    def _ring(self, tick: int) -> None:
+    def _wake_tick(self, tick: int) -> None:
         for woken in self._alarms.pop(tick):
             wake(woken)
 
@@ -292,7 +292,9 @@ class Transport:
     async def _request(self, exchange: Exchange, left_s: float) -> None:
         sent = exchange.sent
         connect_s = min(sent.connect_ms / 1_000, left_s * 0.9)
-        result: RawResponse | Broken | Exception = Broken("lost", "the request was cancelled")
+        result: RawResponse | AttemptFailed | Exception = AttemptFailed(
+            "lost", "the request was cancelled"
+        )
         try:
             async with self.pool().request(
                 sent.method,
@@ -305,7 +307,7 @@ class Transport:
             ) as response:
                 result = response.status, response.headers, await read_body(response)
         except (aiohttp.ClientError, OSError) as error:
-            result = Broken(_breakage(error), _reason(error))
+            result = AttemptFailed(_failure_kind(error), _reason(error))
         except Exception as error:  # noqa: BLE001 - raised in the caller
             result = error
         finally:
@@ -361,8 +363,8 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
     size = 0
     async for part in response.content.iter_any():
         size += len(part)
-        if size > ANSWER_BYTES_MAX:
-            raise ConnectionError(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+        if size > RESPONSE_BYTES_MAX:
+            raise ConnectionError(f"the response is larger than {RESPONSE_BYTES_MAX} bytes")
         parts.append(part)
     return b"".join(parts)
 
@@ -379,7 +381,7 @@ def _reason(error: Exception) -> str:
     return reason.lower() if reason else str(error)
 
 
-def _breakage(error: Exception) -> Breakage:
+def _failure_kind(error: Exception) -> FailureKind:
     """Return how an exchange failed. Without a connection, nothing was sent."""
     if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
         return "unsent"

@@ -7,8 +7,8 @@
 
 Every call runs the method of the same name of the asyncio client, in a background thread. The
 difference is that a thread cannot be cancelled. When a lock is lost, `on_state` is called in the
-background thread, and `lock.token`, `lock.demand()` and the end of the `with` block raise `LockLost`.
-Long-running code should call `lock.demand()` regularly.
+background thread, and `lock.token`, `lock.ensure_held()` and the end of the `with` block raise `LockLost`.
+Long-running code should call `lock.ensure_held()` regularly.
 """
 
 from coterie.client.sync.client import (

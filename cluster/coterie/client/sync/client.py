@@ -662,7 +662,7 @@ class SyncSession(SessionMixin):
         """Time until the session is lost without a renewal."""
         return self._inner.left_ms
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if the session is not lost.
 
         Raises:
@@ -670,9 +670,9 @@ class SyncSession(SessionMixin):
 
         Examples:
             >>> for row in range(1000):
-            ...     session.demand()  # sends no request
+            ...     session.ensure_held()  # sends no request
         """
-        self._inner.demand()
+        self._inner.ensure_held()
 
     def lock(
         self,
@@ -858,6 +858,8 @@ class SyncSession(SessionMixin):
         """
         return self._portal.run(self._inner.explain(want))
 
+    demand = ensure_held
+
 
 class SyncHeld(Handle):
     """Something that can be held."""
@@ -893,7 +895,7 @@ class SyncHeld(Handle):
         """Time until it is lost without a renewal."""
         return self._inner.left_ms
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if it is held.
 
         Raises:
@@ -902,14 +904,16 @@ class SyncHeld(Handle):
         Examples:
             >>> with session.lock("orders") as lock:
             ...     for row in range(1000):
-            ...         lock.demand()  # sends no request
+            ...         lock.ensure_held()  # sends no request
         """
-        self._inner.demand()
+        self._inner.ensure_held()
 
     @property
     def is_exclusive(self) -> bool:
         """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
         return self._inner.is_exclusive
+
+    demand = ensure_held
 
 
 class SyncAcquirable(AcquirableMixin, SyncHeld):
@@ -2023,7 +2027,7 @@ class SyncElection(SyncService):
 
         Args:
             lead: a function that is called with the leadership. When the leader is deposed or should
-                stop, `demand()` and `token` of the leadership raise `LockLost`, and a coroutine function
+                stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
             signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
             grace: time that a function in a thread has after a signal.

@@ -20,7 +20,14 @@ from coterie.client.aio import Client
 from coterie.client.jobs import Job
 from coterie.client.leases.held import Acquirable, leave_token, loss_of, release_token, with_token
 from coterie.client.session import Session
-from coterie.client.sync.portal import Closing, Portal, Statement, leaving, statement_of, tell
+from coterie.client.sync.portal import (
+    Closing,
+    Portal,
+    Statement,
+    leaving,
+    set_exit_arguments,
+    statement_of,
+)
 from coterie.client.workers.runner import Runner
 from coterie.client.workers.service import Handler, Service, end_cancelled_run, stop_on_signal
 from coterie.client.workers.signals import on_signals
@@ -79,7 +86,7 @@ class SessionMixin(Handle):
         loss = None
         if self._inner.state == "lost":
             try:
-                self._inner.demand()
+                self._inner.ensure_held()
             except LockLost as raised:
                 loss = raised
         self.close()
@@ -128,7 +135,7 @@ class AcquirableMixin(Handle):
             self._inner.acquire(), undo=partial(release_token, self._inner), statement=statement
         )
         if statement is not None:
-            tell(statement, token=token)
+            set_exit_arguments(statement, token=token)
         own = with_token(self._inner, token)
         return self if own is None or own is self._inner else type(self)(self._portal, own)
 
@@ -158,7 +165,7 @@ class JobMixin(Handle):
     _inner: Job
 
     def __enter__(self) -> Self:
-        self._inner.demand()
+        self._inner.ensure_held()
         self._keep(threading.current_thread(), statement_of(self))
         return self
 
@@ -232,7 +239,7 @@ class ServiceMixin(Handle):
         Can be called from any thread, from a function that was called, and from a signal handler.
 
         Args:
-            grace: after this time, `demand()` raises in the functions in progress, and their work is
+            grace: after this time, `ensure_held()` raises in the functions in progress, and their work is
                 released.
 
         Examples:

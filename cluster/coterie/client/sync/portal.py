@@ -40,7 +40,7 @@ Statement: TypeAlias = weakref.ref[Any]
 # How long the program waits at its end for portals that were not closed.
 EXIT_S = 1.0
 # A signal that arrives just before a thread blocks does not wake it, so the thread checks this often.
-LOOK_EVERY_S = 0.5
+WAKE_EVERY_S = 0.5
 # How often the loop checks for callers that were interrupted and could not report it.
 SWEEP_EVERY_S = 0.1
 # How often to check for the end of a thread under gevent, which cannot wait for it.
@@ -81,7 +81,7 @@ def statement_of(entered: object) -> Statement | None:
     return statement if leave is not None and leave.args[0] is entered else None
 
 
-def tell(statement: Statement, **known: object) -> None:
+def set_exit_arguments(statement: Statement, **known: object) -> None:
     """Add arguments for the `__exit__` of a statement."""
     cast(Any, statement()).keywords.update(known)
 
@@ -91,7 +91,7 @@ class _Call(Generic[T]):
 
     Attributes:
         is_taken: the caller has the result.
-        is_left: the caller was interrupted.
+        is_interrupted: the caller was interrupted.
         is_settled: the coroutine has ended, and there is nothing to release.
         ended, settled: locked until the coroutine has ended, and until `is_settled`.
     """
@@ -113,7 +113,7 @@ class _Call(Generic[T]):
         self._context = copy_context()
         self._task: asyncio.Task[Any] | None = None
         self.error: BaseException | None = None
-        self.is_taken = self.is_left = self.is_settled = False
+        self.is_taken = self.is_interrupted = self.is_settled = False
         self.ended, self.settled = threading.Lock(), threading.Lock()
         self.ended.acquire()
         self.settled.acquire()
@@ -133,10 +133,10 @@ class _Call(Generic[T]):
         self._coroutine.close()
         self._end_with(error)
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Cancel the coroutine, or release its result, if the caller was interrupted."""
         is_wanted = self._statement is None or self._statement() is not None
-        if is_wanted and not self.is_left:
+        if is_wanted and not self.is_interrupted:
             return
         if self._task is None:
             # The caller was interrupted before the call was in the queue.
@@ -169,7 +169,7 @@ class _Call(Generic[T]):
             if self._undo is None:
                 self._settle()
             self.ended.release()
-            self.look()
+            self.check()
 
     def _end_with(self, error: BaseException) -> None:
         self.error, self._undo = error, None
@@ -224,7 +224,7 @@ class _Background:
         """Cancel a call or release its result, and wait for that."""
         if self.loop is not None:
             self.soon(self._take)
-            self.soon(call.look)
+            self.soon(call.check)
             call.settled.acquire(timeout=UNDO_S)
 
     def soon(self, call: Callable[[], object]) -> None:
@@ -341,8 +341,8 @@ class _Background:
         """Start new calls."""
         while self._new:
             call = self._new.popleft()
-            if call.is_left:
-                call.look()
+            if call.is_interrupted:
+                call.check()
             else:
                 call.begin()
                 self._calls.add(call)
@@ -354,7 +354,7 @@ class _Background:
         self._sweeping = None
         self._calls = {call for call in self._calls if call.is_open}
         for call in self._calls:
-            call.look()
+            call.check()
         self._take()
 
 
@@ -439,7 +439,7 @@ class Portal:
             background = self._background()
             call = _Call(coroutine, undo, statement)
             background.begin(call)
-            while not call.ended.acquire(timeout=LOOK_EVERY_S):
+            while not call.ended.acquire(timeout=WAKE_EVERY_S):
                 pass
             call.is_taken = True
             if call.error is None:
@@ -448,7 +448,7 @@ class Portal:
             if call is None or background is None:
                 coroutine.close()
             else:
-                call.is_left = True
+                call.is_interrupted = True
                 background.abandon(call)
             raise
         try:

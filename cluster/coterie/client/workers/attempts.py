@@ -54,7 +54,7 @@ class AttemptService(Service):
         try:
             async with held:
                 try:
-                    if self._is_over(held):
+                    if self._has_failed_too_often(held):
                         raise TooManyFailures(
                             f"{held.failures} attempts have failed; there is no further attempt"
                         )
@@ -69,7 +69,7 @@ class AttemptService(Service):
         except CoterieError as error:
             LOG.warning("%s could not be finished; there will be another attempt: %s", held, error)
 
-    def _is_over(self, held: Attempt) -> bool:
+    def _has_failed_too_often(self, held: Attempt) -> bool:
         """Whether too many attempts have failed. They may have killed their workers."""
         return self._max_failures is not None and held.failures >= self._max_failures
 

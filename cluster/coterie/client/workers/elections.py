@@ -105,7 +105,7 @@ class Election(Service):
 
         Args:
             lead: a function that is called with the leadership. When the leader is deposed or should
-                stop, `demand()` and `token` of the leadership raise `LockLost`, and a coroutine function
+                stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
             signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
             grace: time that a function in a thread has after a signal.
@@ -178,7 +178,7 @@ class Election(Service):
             if not has_led:
                 if isinstance(error, Refused) and not _may_retry(error):
                     raise
-                self._log_trouble(error)
+                self._log_outage(error)
         if raised is not None:
             raise raised
         if not has_led:

@@ -171,7 +171,7 @@ class Task(Attempt):
                     return [error.detail]
                 raise
             except CoterieError:
-                self._renewer.demand()
+                self._renewer.ensure_held()
             else:
                 return [refused.code for refused in ended.refused]
 
@@ -283,7 +283,7 @@ class Runner(AttemptService):
                     ):
                         raise
                     if not isinstance(error, LockLost):
-                        self._log_trouble(error)
+                        self._log_outage(error)
                     self._report(None, error)
                     await self._unless_stopping(asyncio.sleep(PAUSE_MS / 1_000))
 
@@ -295,7 +295,7 @@ class Runner(AttemptService):
             try:
                 while not self._stopping.is_set():
                     await self._unless_stopping(self._update(session, lease))
-                    session.demand()
+                    session.ensure_held()
                 # The session is renewed until the functions in progress have ended.
                 await self._finish_calls()
             finally:
@@ -317,7 +317,7 @@ class Runner(AttemptService):
                 ):
                     raise
                 # Functions in progress continue as long as the session is not lost.
-                self._log_trouble(error)
+                self._log_outage(error)
                 self._report(None, error)
             else:
                 self._log_recovery()
@@ -345,7 +345,7 @@ class Runner(AttemptService):
             work = await session.connection.send(request)
         except Revoked as error:
             session.on_refusal(error, self._tick_ms)
-            session.renewer.demand()
+            session.renewer.ensure_held()
             # The other tasks continue, as long as the revoked ones are released in time.
             held = [task._assignment for task, _ in self._assigned.values() if task.state != "free"]
             return held, [TaskToken(id=each["part"], token=each["token"]) for each in error.grants]

@@ -1,7 +1,7 @@
 """The common part of `Worker`, `Runner` and `Election`: they call functions until they are stopped.
 
 Coroutine functions run in a task. Other functions run in a thread, which cannot be cancelled. Instead,
-`demand()` and `token` of the function's argument raise `LockLost`.
+`ensure_held()` and `token` of the function's argument raise `LockLost`.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from coterie.errors import CoterieError, LockLost
 
 # Kubernetes kills a container 30 s after SIGTERM.
 GRACE = "25s"
-# How long a function in a thread may continue after `demand()` has started to raise.
-NOTICE_S = 2.0
+# How long a function in a thread may continue after `ensure_held()` has started to raise.
+INTERRUPT_S = 2.0
 
 R = TypeVar("R")
 W = TypeVar("W")
@@ -119,7 +119,7 @@ class Service:
         self._max_run_ms = (
             None if max_run_time is None else ms_of(max_run_time, "max_run_time", least_ms=1)
         )
-        self._has_trouble = False
+        self._is_unreachable = False
         self._stopping = asyncio.Event()
         self._has_signal = False
         self._ended = asyncio.Event()
@@ -131,7 +131,7 @@ class Service:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._threads: Threads
         # Cancelled when `run` does not wait for handlers in threads any more.
-        self._notice: asyncio.Future[None]
+        self._thread_deadline: asyncio.Future[None]
 
     def stop(self, *, grace: Length | None = None) -> None:
         """Start nothing new; `run` returns when the functions in progress have ended.
@@ -149,7 +149,7 @@ class Service:
         """
         self._stopping.set()
         if grace is not None and self._loop is not None:
-            self._loop.call_later(ms_of(grace, "grace") / 1_000, self._hurry)
+            self._loop.call_later(ms_of(grace, "grace") / 1_000, self._end_grace)
 
     @property
     def _busy(self) -> set[asyncio.Future[Any]]:
@@ -161,7 +161,7 @@ class Service:
         """Prepare for calls of handlers, and end those in progress at the end of the block."""
         loop = self._loop = asyncio.get_running_loop()
         self._threads = Threads(f"coterie {self._name}")
-        self._notice = loop.create_future()
+        self._thread_deadline = loop.create_future()
         self._ended.clear()
         on_signal = partial(loop.call_soon_threadsafe, stop_on_signal, self, grace)
         try:
@@ -197,10 +197,10 @@ class Service:
             if not task.cancelling():
                 task.cancel()
 
-    def _hurry(self) -> None:
+    def _end_grace(self) -> None:
         assert self._loop is not None
         self._cancel_calls()
-        self._loop.call_later(NOTICE_S, self._notice.cancel)
+        self._loop.call_later(INTERRUPT_S, self._thread_deadline.cancel)
 
     async def _unless_stopping(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Await a coroutine, or cancel it on `stop`."""
@@ -216,16 +216,16 @@ class Service:
         if not task.cancelled():
             task.result()
 
-    def _log_trouble(self, error: CoterieError) -> None:
+    def _log_outage(self, error: CoterieError) -> None:
         """Log that the cluster cannot be reached, once per outage."""
-        if not self._has_trouble:
+        if not self._is_unreachable:
             LOG.warning("%s: cannot reach the cluster, retrying: %s", self._name, error)
-        self._has_trouble = True
+        self._is_unreachable = True
 
     def _log_recovery(self) -> None:
-        if self._has_trouble:
+        if self._is_unreachable:
             LOG.warning("%s: the cluster responds again", self._name)
-        self._has_trouble = False
+        self._is_unreachable = False
 
     async def _call(self, handler: Handler[Any], held: Held) -> None:
         """Call a handler, and return when it has returned.
@@ -261,7 +261,7 @@ class Service:
             # If no other client can get it in the meantime, wait until the function ends.
             may_wait = held.is_exclusive and not is_late
             try:
-                await first_of({thread, self._notice}, None if may_wait else NOTICE_S)
+                await first_of({thread, self._thread_deadline}, None if may_wait else INTERRUPT_S)
             finally:
                 if not thread.done():
                     LOG.warning(
@@ -288,7 +288,7 @@ def stop_on_signal(service: Service, grace: Length) -> None:
 async def end_cancelled_run(service: Service) -> None:
     """Wait until a cancelled `run` has released its work, but not for long."""
     if not service._ended.is_set():
-        service._hurry()
+        service._end_grace()
         with suppress(TimeoutError):
-            async with asyncio.timeout(2 * NOTICE_S):
+            async with asyncio.timeout(2 * INTERRUPT_S):
                 await service._ended.wait()

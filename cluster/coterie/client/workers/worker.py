@@ -111,7 +111,7 @@ class Worker(AttemptService):
         except CoterieError as error:
             if isinstance(error, Refused) and not error.retryable:
                 raise
-            self._log_trouble(error)
+            self._log_outage(error)
             await asyncio.sleep(PAUSE_MS / 1_000)
             return
         self._log_recovery()
@@ -125,9 +125,9 @@ class Worker(AttemptService):
             releasing = release_all(self._connection, [(job.id, job.token)])
             self._connection.in_background(releasing)
 
-    def _is_over(self, held: Any) -> bool:
+    def _has_failed_too_often(self, held: Any) -> bool:
         # The cluster moves a job with a dead letter in time.
-        return held.dead_letter is None and super()._is_over(held)
+        return held.dead_letter is None and super()._has_failed_too_often(held)
 
     def _lost(self, held: Job, loss: LockLost) -> None:
         if self._on_lost is not None:

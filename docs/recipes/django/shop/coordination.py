@@ -16,11 +16,11 @@ client = SyncClient(settings.COTERIE_ENDPOINTS)
 
 @contextmanager
 def locked(name: str, *, wait: str | None = None, ttl: str = "10s") -> Iterator:
-    """Hold a lock of the whole fleet. The lock has `token` and `demand()`.
+    """Hold a lock of the whole fleet. The lock has `token` and `ensure_held()`.
 
     Raises:
         LockHeld: the lock was not acquired within `wait`; the exception names the holder.
-        LockLost: the lock was lost; raised by `token`, by `demand()`, and at the end of the block.
+        LockLost: the lock was lost; raised by `token`, by `ensure_held()`, and at the end of the block.
         CoterieError: the cluster is unreachable.
     """
     wait = settings.LOCK_WAIT if wait is None else wait

@@ -21,7 +21,7 @@ def pay(request, order_id: int):
         # 1. The lock prevents a second charge at the same time, without a database transaction that
         #    stays open during the request to the payment provider.
         # 2. The key prevents a second charge if a server fails before it stores the receipt.
-        lock.demand()
+        lock.ensure_held()
         receipt = charge(key=f"order {order.pk}", cents=order.cents)
         # 3. The token prevents a late write after the lock was lost: `token` raises LockLost if the
         #    local clock shows the loss; otherwise, the database rejects the write.

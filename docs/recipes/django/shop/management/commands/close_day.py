@@ -35,7 +35,7 @@ class Command(BaseCommand):
                 cents = Charge.objects.aggregate(cents=Sum("cents"))["cents"] or 0
                 # Raises LockLost if the lock was lost. If this process has not noticed the loss,
                 # the unique column prevents a second row.
-                lock.demand()
+                lock.ensure_held()
                 Night.objects.create(day=day, cents=cents)
                 self.stdout.write(f"{day} closed: {cents} cents")
         except LockHeld as error:

@@ -13,7 +13,7 @@ import pytest
 from coterie.client.rpc.requests import Request
 from coterie.client.sync import SyncClient, SyncSession, portal
 from coterie.testing import VirtualCluster
-from tests.client.interrupting import SignalError, every_strike, strike
+from tests.client.sync.interrupting import SignalError, interrupt_each_step, interrupt_step
 
 # If the exception is raised between the creation of a coroutine and the next step.
 pytestmark = pytest.mark.filterwarnings(
@@ -90,7 +90,7 @@ def test_a_with_statement_releases_what_it_acquires(
             entered += 1
 
     steps = 0
-    for step in every_strike(use, real=True):
+    for step in interrupt_each_step(use, real=True):
         until(lambda: not held_by(client, session), step)
         steps += 1
     # The number varies with the timing of the two threads.
@@ -109,7 +109,7 @@ def test_a_lock_is_released_after_an_exception_before_any_instruction(
             pass
 
     steps = 0
-    for step in every_strike(use, real=False):
+    for step in interrupt_each_step(use, real=False):
         until(lambda: lock.state == "free" and not held_by(client, session), step)
         steps += 1
     assert steps > 400
@@ -120,17 +120,17 @@ def test_a_second_exception_while_the_first_one_is_handled(
 ) -> None:
     """As if Ctrl-C was pressed twice. The loop notices it by itself."""
 
-    def strike(*_: object) -> None:
+    def interrupt_step(*_: object) -> None:
         raise SignalError
 
-    monkeypatch.setattr(portal._Background, "abandon", strike)
+    monkeypatch.setattr(portal._Background, "abandon", interrupt_step)
     lock = session.lock("orders")
 
     def use() -> None:
         lock.acquire()
         lock.release()
 
-    for step in every_strike(use, real=True):
+    for step in interrupt_each_step(use, real=True):
         if lock.state == "held":
             # The exception was raised before the release started.
             lock.release()
@@ -149,8 +149,8 @@ def test_an_exception_at_the_moment_of_the_grant(
 
     def interrupt(call: portal._Call[Any]) -> None:
         if call._task is not None and call._task.done():
-            call.is_left = True
-            call.look()
+            call.is_interrupted = True
+            call.check()
         else:
             asyncio.get_running_loop().call_soon(interrupt, call)
 
@@ -165,7 +165,7 @@ def test_acquire_without_a_with_statement(client: SyncClient, session: SyncSessi
     """Either `acquire` returns, or nothing is held."""
     lock = session.lock("orders")
 
-    for step in every_strike(lock.acquire, real=True):
+    for step in interrupt_each_step(lock.acquire, real=True):
         until(lambda: lock.state == "free" and not held_by(client, session), step)
     assert lock.state == "held"
 
@@ -175,7 +175,7 @@ def test_a_reservation(client: SyncClient) -> None:
     tube = client.tube("mail")
     tube.put("welcome")
 
-    for step in every_strike(tube.reserve, real=True):
+    for step in interrupt_each_step(tube.reserve, real=True):
         until(lambda: tube.show()["ready"] == 1, step)
     assert tube.show()["reserved"] == 1
 
@@ -192,7 +192,7 @@ def test_a_job_in_progress(coterie: VirtualCluster, client: SyncClient) -> None:
     while True:
         tube.put("welcome")
         [job] = tube.reserve()
-        if not strike(use, step, real=True):
+        if not interrupt_step(use, step, real=True):
             break
         until(lambda: coterie.advance("2m") or tube.show()["reserved"] == 0, step)
         for job in tube.reserve():
@@ -207,5 +207,5 @@ def test_a_session(client: SyncClient) -> None:
         with client.session(ttl="1h"):
             pass
 
-    for step in every_strike(use, real=True):
+    for step in interrupt_each_step(use, real=True):
         until(lambda: not read(client, "sessions")["sessions"], step)

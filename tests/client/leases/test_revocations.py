@@ -173,7 +173,7 @@ async def test_tasks_of_one_session_do_not_share_a_claim(
 async def test_a_function_in_a_thread_keeps_its_grant_until_it_returns(
     served: ServedNode, operator: Client, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    monkeypatch.setattr(service, "NOTICE_S", 0)
+    monkeypatch.setattr(service, "INTERRUPT_S", 0)
     may_end, started = threading.Event(), []
 
     def work(held: Any) -> None:
@@ -296,7 +296,7 @@ async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
         await session._lease.renewer._renew_once(session._lease.renewer._renew)
         served.node.advance(9_500)
         with pytest.raises(LockLost, match=r'not renewed for 9s: lock "x" .* \(deploy\)'):
-            session.demand()
+            session.ensure_held()
 
 
 async def test_an_offer_does_not_prevent_the_close_after_a_revocation(

@@ -20,7 +20,7 @@ class SignalError(BaseException):
     """An exception of a signal handler."""
 
 
-def every_strike(do: Callable[[], object], *, real: bool) -> Iterator[int]:
+def interrupt_each_step(do: Callable[[], object], *, real: bool) -> Iterator[int]:
     """Call a function repeatedly, each time with an exception one step later.
 
     Args:
@@ -31,12 +31,12 @@ def every_strike(do: Callable[[], object], *, real: bool) -> Iterator[int]:
         the number of the step, after the exception was raised; ends when `do` has no such step.
     """
     step = 0
-    while strike(do, step, real=real):
+    while interrupt_step(do, step, real=real):
         yield step
         step += 1
 
 
-def strike(do: Callable[[], object], step: int, *, real: bool) -> bool:
+def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
     """Call a function and raise an exception at one of its steps; return False if it has fewer steps."""
     left = step
     before = "return"

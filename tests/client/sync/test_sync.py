@@ -28,7 +28,7 @@ from coterie.testing.served_node import ServedNode
 
 T = TypeVar("T")
 
-REPOSITORY = Path(__file__).parents[2]
+REPOSITORY = Path(__file__).parents[3]
 
 
 async def in_thread(call: Callable[..., T], *args: object) -> T:
@@ -86,15 +86,15 @@ async def test_threads_of_one_session_take_turns(served: ServedNode) -> None:
 
 async def test_a_session_is_lost_with_its_thread(served: ServedNode) -> None:
     """It is not renewed any more, although the client still exists."""
-    told = threading.Event()
+    reported = threading.Event()
 
     def open_and_leave(client: SyncClient) -> SyncSession:
-        return client.session(ttl="1s", on_state=lambda standing: told.set()).open()
+        return client.session(ttl="1s", on_state=lambda state: reported.set()).open()
 
     with SyncClient(served.endpoint) as client:
         session = await in_thread(open_and_leave, client)
         assert session.state == "lost"
-        assert await in_thread(told.wait, 30)
+        assert await in_thread(reported.wait, 30)
         with pytest.raises(LockLost, match="the thread that owned it has ended"):
             _ = session.token
 
@@ -121,12 +121,12 @@ async def test_a_client_works_in_a_forked_child(served: ServedNode) -> None:
             assert lock.check()
 
     def in_child(client: SyncClient, session: SyncSession) -> str:
-        said = session.state
+        notified = session.state
         session.close()
         with client.session() as own, own.lock("of the child") as lock:
-            said += "; own" if lock.token else ""
+            notified += "; own" if lock.token else ""
         client.close()
-        return said
+        return notified
 
     await in_thread(run)
 
@@ -161,20 +161,20 @@ async def test_a_callback_cannot_wait_for_its_own_thread(served: ServedNode) -> 
     raised: list[str] = []
 
     def run() -> None:
-        told = threading.Event()
+        reported = threading.Event()
 
-        def on_state(standing: str) -> None:
+        def on_state(state: str) -> None:
             try:
                 client.cluster()
             except RuntimeError as error:
                 raised.append(str(error))
-            told.set()
+            reported.set()
 
         with SyncClient(served.endpoint) as client:
             session = client.session(ttl="1s", on_state=on_state).open()
             with SyncClient(served.endpoint) as other:
                 other.close_session(session.id)
-            told.wait(30)
+            reported.wait(30)
 
     await in_thread(run)
     assert "would wait for itself" in raised[0]
@@ -232,10 +232,10 @@ def test_a_timeout_error_of_the_coroutine_is_raised() -> None:
 
 def test_a_callback_that_exits_does_not_end_the_loop() -> None:
     """Other calls rely on the background loop."""
-    told: list[str] = []
+    reported: list[str] = []
 
-    def on_state(standing: str) -> None:
-        told.append(standing)
+    def on_state(state: str) -> None:
+        reported.append(state)
         sys.exit(3)
 
     with VirtualCluster() as coterie, coterie.sync_client() as client:
@@ -246,7 +246,7 @@ def test_a_callback_that_exits_does_not_end_the_loop() -> None:
         assert client.lock("orders").holders == []
         with session.lock("orders") as lock:
             assert lock.check()
-    assert told == ["grace", "held"]
+    assert reported == ["grace", "held"]
 
 
 def test_each_change_of_a_session_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -261,8 +261,8 @@ def test_each_change_of_a_session_is_logged_once(caplog: pytest.LogCaptureFixtur
         coterie.cut(client)
         coterie.advance("20s")
     words = ("cannot be renewed", "renewed again", "cannot be renewed", "is lost: it was not")
-    told = [record.getMessage() for record in caplog.records if record.name == "coterie"]
-    assert all(word in text for word, text in zip(words, told, strict=True)), told
+    reported = [record.getMessage() for record in caplog.records if record.name == "coterie"]
+    assert all(word in text for word, text in zip(words, reported, strict=True)), reported
 
 
 async def test_a_coroutine_function_is_rejected_as_a_handler(served: ServedNode) -> None:
@@ -280,25 +280,25 @@ async def test_a_coroutine_function_is_rejected_as_a_handler(served: ServedNode)
 
 async def test_a_leader_in_a_thread_resigns_when_it_returns(served: ServedNode) -> None:
     """Both callbacks are called."""
-    told: list[str] = []
+    reported: list[str] = []
 
     def run() -> None:
         with SyncClient(served.endpoint) as client:
             election = client.election(
                 "group",
-                on_elected=lambda token: told.append("elected"),
-                on_deposed=lambda token: told.append("deposed"),
+                on_elected=lambda token: reported.append("elected"),
+                on_deposed=lambda token: reported.append("deposed"),
             )
 
             def lead(leading: object) -> None:
                 leader = election.leader()
                 assert leader is not None
-                told.append("leads")
+                reported.append("leads")
 
             election.run(lead)
 
     await in_thread(run)
-    assert told == ["elected", "leads", "deposed"]
+    assert reported == ["elected", "leads", "deposed"]
 
 
 async def test_calls_end_when_the_client_is_closed(served: ServedNode) -> None:
@@ -400,11 +400,11 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
                     await asyncio.sleep(0.01)
 
     happening = asyncio.create_task(something_happens())
-    _, said = await asyncio.wait_for(process.communicate(), 60)
+    _, notified = await asyncio.wait_for(process.communicate(), 60)
     happening.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await happening
-    assert (process.returncode, said) == (0, b"")
+    assert (process.returncode, notified) == (0, b"")
     async with Client(served.endpoint) as client:
         while (await client.lock("left")).holders:
             await asyncio.sleep(0.01)
@@ -465,14 +465,14 @@ for _ in range(3):
 
 async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: ServedNode) -> None:
     """The use reads the clock before the timer does."""
-    told: list[str] = []
+    reported: list[str] = []
     ahead_ms = 0
 
     def use(client: SyncClient) -> None:
         nonlocal ahead_ms
         with (
-            client.session(on_state=lambda standing: told.append(standing)) as session,
-            session.lock("a", on_state=lambda standing: told.append(f"lock {standing}")) as lock,
+            client.session(on_state=lambda state: reported.append(state)) as session,
+            session.lock("a", on_state=lambda state: reported.append(f"lock {state}")) as lock,
         ):
             ahead_ms = 60_000
             _ = lock.token
@@ -485,7 +485,7 @@ async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: Served
             use(client)
 
     await in_thread(run)
-    assert told == ["lost", "lock lost"]
+    assert reported == ["lost", "lock lost"]
 
 
 def test_threads_share_an_object() -> None:

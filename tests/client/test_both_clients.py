@@ -141,7 +141,7 @@ async def test_units_of_a_semaphore(client: Any) -> None:
 
 async def test_tickets_are_issued_claimed_and_revoked(client: Any) -> None:
     """The claim of a revoked ticket is lost."""
-    told: list[str] = []
+    reported: list[str] = []
     async with client.session(ttl="1s") as provider, client.session(ttl="1s") as consumer:
         offer = await provider.issue("gpus", "gpu 1", b"\x00\xff")
         async with consumer.claim("gpus") as claim:
@@ -153,10 +153,10 @@ async def test_tickets_are_issued_claimed_and_revoked(client: Any) -> None:
             assert await claim.check()
             with pytest.raises(NoTicketFree):
                 await consumer.claim("gpus", wait=0).acquire()
-        claim = consumer.claim("gpus", on_state=told.append)
+        claim = consumer.claim("gpus", on_state=reported.append)
         with pytest.raises(LockLost, match="the ticket has ended"):
             await hold_until_lost(claim, offer.revoke)
-        assert told == ["lost"]
+        assert reported == ["lost"]
         assert consumer.state == "held"
 
 
@@ -201,7 +201,7 @@ async def hold_until_lost(held: Any, begin: Callable[[], Awaitable[object]] | No
         if begin is not None:
             await begin()
         while True:
-            held.demand()
+            held.ensure_held()
             await asyncio.sleep(0.01)
 
 
@@ -347,7 +347,7 @@ async def test_a_job_that_an_operator_takes_away_is_lost(
         served.node.carry_out(take(job.id, job.token))
         try:
             while True:
-                job.demand()
+                job.ensure_held()
                 time.sleep(0.01)
         finally:
             worker.stop()
@@ -484,13 +484,13 @@ async def test_a_runner_processes_its_tasks(client: Any) -> None:
     pool = client.pool("reports")
     await pool.put(["a", "b", {"id": "c", "data": "seven"}])
     done: list[str] = []
-    said: list[str] = []
+    notified: list[str] = []
     runner = client.runner(
         "reports",
         concurrency=2,
         retry="10ms",
         tick="20ms",
-        on_error=lambda task, error: said.append(f"{task and task.id}: {error}"),
+        on_error=lambda task, error: notified.append(f"{task and task.id}: {error}"),
     )
 
     @runner.task
@@ -510,7 +510,7 @@ async def test_a_runner_processes_its_tasks(client: Any) -> None:
     runner.stop()
     await asyncio.wait_for(running, 60)
     assert sorted(done) == ["a", "a", "b", "seven"]
-    assert said == ["a: not yet"]
+    assert notified == ["a: not yet"]
     assert (await pool.show())["sessions"] == []
 
 
@@ -560,9 +560,9 @@ async def test_a_batch_is_one_step(client: Any) -> None:
 
 async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode) -> None:
     """Callbacks are called, every use raises an error, and so does the end of the block."""
-    told: list[str] = []
-    session = client.session(ttl="1s", on_state=told.append)
-    lock = session.lock("orders", on_state=told.append)
+    reported: list[str] = []
+    session = client.session(ttl="1s", on_state=reported.append)
+    lock = session.lock("orders", on_state=reported.append)
 
     async def work() -> None:
         async with session:
@@ -574,8 +574,8 @@ async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode
 
     with pytest.raises(LockLost) as caught:
         await work()
-    assert told == ["lost", "lost"]
+    assert reported == ["lost", "lost"]
     assert caught.value.kind in {"session", "lock"}
     assert not caught.value.definite
     with pytest.raises(LockLost):
-        lock.demand()
+        lock.ensure_held()

@@ -14,7 +14,7 @@ import pytest
 
 from coterie.testing.served_node import running_node
 
-REPOSITORY = Path(__file__).parents[2]
+REPOSITORY = Path(__file__).parents[3]
 
 PATCHED = """
 from gevent import monkey
@@ -72,7 +72,7 @@ with SyncClient(sys.argv[1].replace("127.0.0.1", "localhost")) as client:
     def handle(job):
         with client.session() as session, session.lock("orders"):
             gevent.sleep(0.01)
-            job.demand()
+            job.ensure_held()
             print(job.body)
         worker.stop()
 
@@ -110,9 +110,9 @@ print("held")
 )
 async def test_programs_under_gevent(program: str, printed: str) -> None:
     """They behave as with threads."""
-    async with running_node() as place:
+    async with running_node() as served:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-c", PATCHED + program, place.endpoint),
+            *(sys.executable, "-c", PATCHED + program, served.endpoint),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             env={**os.environ, "PYTHONPATH": str(REPOSITORY / "cluster")},

@@ -24,7 +24,7 @@ from tests.client.adapter import either_client
 from tests.polling import until
 
 PUT = Request("POST", "/v1/tubes/mail/jobs", {"body": "hello"}, key="put")
-SHELLS = pytest.mark.parametrize("shell", ["asyncio", "sync"])
+SHELLS = pytest.mark.parametrize("variant", ["asyncio", "sync"])
 
 
 class Address:
@@ -70,9 +70,11 @@ async def ab(
 
 
 @SHELLS
-async def test_endpoints_that_disagree_are_refused(ab: tuple[Address, Address], shell: str) -> None:
+async def test_endpoints_that_disagree_are_refused(
+    ab: tuple[Address, Address], variant: str
+) -> None:
     a, b = ab
-    async with either_client(shell, f"{a.url},{b.url}") as client:
+    async with either_client(variant, f"{a.url},{b.url}") as client:
         await client.cluster()
         for _ in range(2):
             with pytest.raises(WrongCluster, match=f"one at {a.url}; two at {b.url}"):
@@ -114,11 +116,11 @@ async def test_an_endpoint_that_starts_later_is_noticed(ab: tuple[Address, Addre
 
 @SHELLS
 async def test_after_a_restore_everything_is_lost_and_new_calls_work(
-    ab: tuple[Address, Address], shell: str
+    ab: tuple[Address, Address], variant: str
 ) -> None:
     a, b = ab
     await b.stop()
-    async with either_client(shell, f"{a.url},{b.url}") as client:
+    async with either_client(variant, f"{a.url},{b.url}") as client:
         sent_before_loss: list[int] = []
 
         def on_state(_state: str) -> None:

@@ -24,8 +24,8 @@ from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
 from tests.polling import until
 
-HURRIED = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
-PATIENT = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
+FAST_RETRIES = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
+LONG_TIMEOUTS = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
 DEADLINE_S = 30.0
 
 pytestmark = pytest.mark.both_loops
@@ -53,14 +53,14 @@ async def proxy(node: LocalNode) -> AsyncIterator[Proxy]:
 @pytest.fixture
 async def near(node: LocalNode) -> AsyncIterator[Client]:
     """A client without a network in between."""
-    async with Client(node.http, policy=HURRIED) as client:
+    async with Client(node.http, policy=FAST_RETRIES) as client:
         yield client
 
 
 @pytest.fixture
 async def far(proxy: Proxy) -> AsyncIterator[Client]:
     """A client behind the network."""
-    async with Client(proxy.endpoint, policy=HURRIED) as client:
+    async with Client(proxy.endpoint, policy=FAST_RETRIES) as client:
         yield client
 
 
@@ -73,7 +73,7 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
         await lock.acquire()
         waiting = asyncio.create_task(first.lock("orders").acquire())
         await until(lambda: node.parked == 1)
-        behind = asyncio.create_task(later.lock("orders").acquire())
+        second_waiter = asyncio.create_task(later.lock("orders").acquire())
         await until(lambda: node.parked == 2)
         for _ in range(3):
             opened = proxy.opened
@@ -82,15 +82,15 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
         await lock.release()
         async with asyncio.timeout(DEADLINE_S):
             await waiting
-        assert not behind.done()
-        behind.cancel()
+        assert not second_waiter.done()
+        second_waiter.cancel()
 
 
 async def test_a_job_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next request has the same key, and gets the same job."""
-    monkeypatch.setattr(retry, "POLL_MS_MOST", 100)
+    monkeypatch.setattr(retry, "POLL_MS_MAX", 100)
     waiting = asyncio.create_task(far.tube("mail").reserve(wait="1h"))
     await until(lambda: node.parked == 1)
     proxy.forget()
@@ -105,7 +105,7 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Turns belong to no session, so no renewal reports them."""
-    monkeypatch.setattr(fifos, "POLL_MS_MOST", 100)
+    monkeypatch.setattr(fifos, "POLL_MS_MAX", 100)
     await near.fifo("checkout").create()
     async with near.fifo("checkout").turn() as turn:
         waiting = asyncio.create_task(far.fifo("checkout").turn().acquire())
@@ -120,7 +120,7 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
     node: LocalNode, near: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Load balancers would close a longer one."""
-    monkeypatch.setattr(grants, "POLL_MS_MOST", 5_000)
+    monkeypatch.setattr(grants, "POLL_MS_MAX", 5_000)
 
     def session() -> Session:
         return near.session(ttl="10m")
@@ -130,7 +130,7 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
         await lock.acquire()
         waiting = asyncio.create_task(first.lock("orders", wait="1h").acquire())
         await until(lambda: node.parked == 1)
-        behind = asyncio.create_task(later.lock("orders", wait="1h").acquire())
+        second_waiter = asyncio.create_task(later.lock("orders", wait="1h").acquire())
         await until(lambda: node.parked == 2)
         for _ in range(3):
             asked = len(node.taken)
@@ -139,8 +139,8 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
         await lock.release()
         async with asyncio.timeout(DEADLINE_S):
             await waiting
-        assert not behind.done()
-        behind.cancel()
+        assert not second_waiter.done()
+        second_waiter.cancel()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="options have other names elsewhere")
@@ -162,7 +162,7 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
     monkeypatch.setattr(Connection, "connection_made", served)
     monkeypatch.setattr(transport, "keep_alive", kept)
     monkeypatch.setattr(channel, "keep_alive", kept)
-    async with Client(node.http, policy=PATIENT) as client:
+    async with Client(node.http, policy=LONG_TIMEOUTS) as client:
         await client.cluster()
         await client.call(retry.Request("GET", "/readyz"))  # Not on the channel.
         assert len(ends) == 4
@@ -181,17 +181,17 @@ async def test_a_watch_leaves_a_node_that_does_not_respond_to_other_requests(
 ) -> None:
     """It continues at the next node, before its own time limit."""
     both = f"{proxy.endpoint},{node.http}"
-    async with Client(both, policy=HURRIED) as client, near.session() as session:
+    async with Client(both, policy=FAST_RETRIES) as client, near.session() as session:
         await session.lock("first").acquire()
         watching = client.watch("/locks/", after=0, silent_ms=3_600_000)
         names = [_name_of(await anext(watching))]
         await client.cluster()
         proxy.forget()
         await session.lock("second").acquire()
-        told = asyncio.create_task(anext(watching))
+        reported = asyncio.create_task(anext(watching))
         async with asyncio.timeout(DEADLINE_S):
             await client.cluster()
-            names.append(_name_of(await told))
+            names.append(_name_of(await reported))
         assert names == ["first", "second"]
         await watching.aclose()
 
@@ -233,7 +233,7 @@ async def test_a_new_client_leaves_a_first_node_that_hangs(
     async with near.session() as session:
         await session.lock("orders").acquire()
     await near.tube("mail").put("hello")
-    async with Client(f"{proxy.endpoint},{node.http}", policy=PATIENT) as client:
+    async with Client(f"{proxy.endpoint},{node.http}", policy=LONG_TIMEOUTS) as client:
         async with asyncio.timeout(DEADLINE_S):
             await ask(client)
         assert proxy.opened == 1
@@ -252,5 +252,5 @@ async def test_a_name_is_resolved_again_if_its_address_does_not_respond(
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port))]
 
     monkeypatch.setattr(loop, "getaddrinfo", getaddrinfo)
-    async with Client(f"node.example:{port}", policy=HURRIED) as client:
+    async with Client(f"node.example:{port}", policy=FAST_RETRIES) as client:
         assert (await client.cluster()).node == "n1"
