@@ -66,10 +66,11 @@ class SyncClient:
 
     def text(self) -> str:
         """Return the text of the module."""
-        self._write("Client")
-        # Only `RunnerMixin` uses it.
         self._write("Task")
-        body = "\n\n".join([*self.written.values(), "RunnerMixin._task_class = SyncTask\n"])
+        self._write("Client")
+        # Only `RunnerMixin` uses `SyncTask`, and cannot import it.
+        self.written["SyncRunner"] += "\n    _task_class = SyncTask\n"
+        body = "\n\n".join(self.written.values())
         used = {node.id for node in ast.walk(ast.parse(body)) if isinstance(node, ast.Name)}
         lines = ['"""The client for synchronous code."""', "from __future__ import annotations"]
         # Parameters may have the name of something else; ruff removes what is not used.

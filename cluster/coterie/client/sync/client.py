@@ -76,6 +76,661 @@ from coterie.client.workers.service import GRACE, Handler, Service
 from coterie.client.workers.worker import OnError, Worker
 
 
+class SyncHeld(Handle):
+    """Something that can be held."""
+
+    _inner: Held
+
+    @property
+    def name(self) -> str:
+        """Name of the lock, semaphore, job, and so on."""
+        return self._inner.name
+
+    @property
+    def token(self) -> int:
+        """The fencing token.
+
+        Raises:
+            LockLost: it is not held, or may be held by another client.
+        """
+        return self._inner.token
+
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        return self._inner.state
+
+    @property
+    def lease(self) -> Lease:
+        """The lease: when the state changes without a renewal."""
+        return self._inner.lease
+
+    @property
+    def left_ms(self) -> int:
+        """Time until it is lost without a renewal."""
+        return self._inner.left_ms
+
+    def ensure_held(self) -> None:
+        """Return if it is held.
+
+        Raises:
+            LockLost: it is not held, or may be held by another client.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     for row in range(1000):
+            ...         lock.ensure_held()  # sends no request
+        """
+        self._inner.ensure_held()
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
+        return self._inner.is_exclusive
+
+    demand = ensure_held
+
+
+class SyncAttempt(SyncHeld):
+    """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
+
+    _inner: Attempt
+
+    @property
+    def attempt(self) -> int:
+        """Number of this attempt, starting at 1."""
+        return self._inner.attempt
+
+    @property
+    def failures(self) -> int:
+        """Number of earlier attempts that failed."""
+        return self._inner.failures
+
+
+class SyncTask(SyncAttempt):
+    """An attempt at a task.
+
+    Examples:
+        >>> counts = client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
+        >>> runner = client.runner("imports")
+        >>> @runner.task
+        ... def load(task):
+        ...     print(task.id, task.data, task.attempt)
+        ...     runner.stop()
+        >>> runner.run()
+        orders s3://in/7 1
+    """
+
+    _inner: Task
+
+    @property
+    def id(self) -> str:
+        """Id of the task."""
+        return self._inner.id
+
+    @property
+    def pool(self) -> str:
+        """Name of its pool."""
+        return self._inner.pool
+
+    @property
+    def session(self) -> SyncSession:
+        """The session that holds the task."""
+        return SyncSession(self._portal, self._inner.session)
+
+    @property
+    def data(self) -> Any:
+        """Data of the task."""
+        return self._inner.data
+
+    @property
+    def slot_ms(self) -> int | None:
+        """Scheduled time in ms since 1970, or None if the task has no schedule."""
+        return self._inner.slot_ms
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
+        return self._inner.is_exclusive
+
+    def done(self) -> None:
+        """Finish the task.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... def load(task):
+            ...     runner.stop()
+            ...     task.done()
+            ...     print(task.state)
+            >>> runner.run()
+            free
+        """
+        self._portal.run(self._inner.done())
+
+    def release(
+        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
+    ) -> None:
+        """Release the task for another attempt, by any runner.
+
+        Args:
+            delay: time until the next attempt.
+            error: the error if the attempt has failed. It is counted and shown.
+            final: with an error: no further attempt, until the task is run manually or put again.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... def load(task):
+            ...     runner.stop()
+            ...     task.release(delay="10m")
+            >>> runner.run()
+            >>> client.pool("imports").task("orders")
+            TaskView(id='orders', state='delayed', ...)
+        """
+        self._portal.run(self._inner.release(delay=delay, error=error, final=final))
+
+
+class SyncSession(SessionMixin):
+    """A session. Use it as a context manager, or call `open` and `close`.
+
+    Examples:
+        >>> with client.session(ttl="30s") as session:
+        ...     print(session.state, session.ttl_ms)
+        held 30000
+    """
+
+    _inner: Session
+
+    @property
+    def id(self) -> str:
+        """The id of the session in the cluster."""
+        return self._inner.id
+
+    @property
+    def ttl_ms(self) -> int:
+        """The cluster ends the session this long after its last renewal."""
+        return self._inner.ttl_ms
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the session.
+
+        Raises:
+            LockLost: the session is lost.
+        """
+        return self._inner.token
+
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        return self._inner.state
+
+    @property
+    def left_ms(self) -> int:
+        """Time until the session is lost without a renewal."""
+        return self._inner.left_ms
+
+    def ensure_held(self) -> None:
+        """Return if the session is not lost.
+
+        Raises:
+            LockLost: the session is lost, with everything it held.
+
+        Examples:
+            >>> for row in range(1000):
+            ...     session.ensure_held()  # sends no request
+        """
+        self._inner.ensure_held()
+
+    def lock(
+        self,
+        name: str,
+        *,
+        wait: Length = "30s",
+        shared: bool = False,
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncLock:
+        """Return a lock, to be acquired by `with` or `acquire`.
+
+        Args:
+            name: name of the lock.
+            wait: maximum time to wait for it.
+            shared: hold it together with other sessions that share it.
+            priority: waiters with smaller numbers come first.
+            note: what the lock is held for, such as "deploy 812"; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.lock("orders", wait="1m", note="deploy 812") as lock:
+            ...     print(lock.state)
+            held
+        """
+        return SyncLock(
+            self._portal,
+            self._inner.lock(
+                name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def locks(
+        self,
+        *names: str,
+        shared: tuple[str, ...] = (),
+        wait: Length = "30s",
+        priority: int = 0,
+        on_state: OnState | None = None,
+    ) -> SyncLocks:
+        """Return several locks, which are acquired in one step.
+
+        Args:
+            names: locks to hold exclusively.
+            shared: locks to share with other sessions.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+            ...     sorted(locks.tokens)
+            ['account/1', 'account/2', 'rates']
+        """
+        return SyncLocks(
+            self._portal,
+            self._inner.locks(
+                *names, shared=shared, wait=wait, priority=priority, on_state=on_state
+            ),
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        units: int = 1,
+        wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncUnits:
+        """Return units of a semaphore, to be acquired by `with` or `acquire`.
+
+        Set the limit of the semaphore first, with `client.semaphore(name).set_limit`.
+
+        Args:
+            name: name of the semaphore.
+            units: number of units.
+            wait: maximum time to wait.
+            priority: waiters with smaller numbers come first.
+            note: what they are held for; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> with session.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
+        """
+        return SyncUnits(
+            self._portal,
+            self._inner.semaphore(
+                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def barrier(
+        self, name: str, size: int, *, wait: Length = "1h", on_state: OnState | None = None
+    ) -> SyncBarrier:
+        """Return a barrier, which `size` sessions enter together by `with`.
+
+        Args:
+            name: name of the barrier.
+            size: number of sessions that have to be there.
+            wait: maximum time to wait for the others.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> with session.barrier("load-test", size=1):
+            ...     print("all are here")
+            all are here
+        """
+        return SyncBarrier(
+            self._portal, self._inner.barrier(name, size, wait=wait, on_state=on_state)
+        )
+
+    def claim(
+        self,
+        resource: str,
+        *,
+        ticket: str | None = None,
+        wait: Length = "30s",
+        on_state: OnState | None = None,
+    ) -> SyncClaim:
+        """Return a claim on a ticket, to be acquired by `with` or `acquire`.
+
+        Args:
+            resource: name of the resource.
+            ticket: name of the ticket; by default, the free one that was issued first.
+            wait: maximum time to wait.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> with client.session() as other, other.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
+        """
+        return SyncClaim(
+            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
+        )
+
+    def issue(
+        self,
+        resource: str,
+        ticket: str,
+        data: Payload | None = None,
+        *,
+        on_state: OnState | None = None,
+    ) -> SyncOffer:
+        """Issue a ticket, which exists until this session ends or revokes it.
+
+        Issuing it again replaces the data and keeps the claim.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> offer.state
+            'held'
+        """
+        return SyncOffer(
+            self._portal,
+            self._portal.run(self._inner.issue(resource, ticket, data, on_state=on_state)),
+        )
+
+    def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
+        """Return a candidate for the leadership of a group; `with` waits until it is elected.
+
+        Examples:
+            >>> with session.candidate("scheduler") as leadership:
+            ...     print("leading", leadership.group)
+            leading scheduler
+        """
+        return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
+
+    def explain(self, want: str | None = None) -> Explained:
+        """Explain why this session has to wait: who blocks it, since when, and what would help.
+
+        Examples:
+            >>> with client.session(name="importer") as other, other.lock("orders"):
+            ...     session.explain("/locks/orders")
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
+        """
+        return self._portal.run(self._inner.explain(want))
+
+    demand = ensure_held
+
+
+class SyncAcquirable(AcquirableMixin, SyncHeld):
+    """Something to acquire and release, or to use with `with`."""
+
+    _inner: Acquirable
+
+    def acquire(self, wait: Length | None = None) -> int:
+        """Acquire it, waiting at most `wait`, and return the fencing token.
+
+        Raises:
+            Refused: it was not free in time; the error has the holder.
+            LockLost: it was lost before it could be used.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = lock.acquire(wait="5s")
+            >>> lock.state
+            'held'
+        """
+        return self._portal.run(self._inner.acquire(wait), undo=partial(release_token, self._inner))
+
+    def release(self) -> None:
+        """Release it. If the cluster cannot be reached in time, this continues in the background.
+
+        Raises:
+            LockLost: it was not held any more.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = lock.acquire()
+            >>> lock.release()
+            >>> lock.state
+            'free'
+        """
+        self._portal.run(self._inner.release())
+
+
+class SyncHeldBySession(SyncAcquirable):
+    """Something held under a session.
+
+    The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
+    session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
+    previous request is known.
+    """
+
+    _inner: HeldBySession
+
+    def check(self) -> bool:
+        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
+
+        A revoked grant is held until it is released; the result is False once the client knows of it.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     lock.check()
+            True
+        """
+        return self._portal.run(self._inner.check())
+
+
+class SyncLock(SyncHeldBySession):
+    """A lock, held exclusively or shared with other sessions.
+
+    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
+    To share a lock between them, use one session for each.
+
+    Examples:
+        >>> with session.lock("prices", shared=True) as lock:
+        ...     print(lock.name, lock.state)
+        prices held
+    """
+
+    _inner: Lock
+
+
+class SyncLocks(SyncHeldBySession):
+    """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Examples:
+        >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
+        ...     sorted(locks.tokens)
+        ['account/1', 'account/2', 'rates']
+    """
+
+    _inner: Locks
+
+    @property
+    def tokens(self) -> Mapping[str, int]:
+        """The fencing token of each lock.
+
+        Raises:
+            LockLost: the locks are not held, or may be held by another client.
+        """
+        return self._inner.tokens
+
+
+class SyncUnits(SyncHeldBySession):
+    """Units of a semaphore. Each grant has its own fencing token.
+
+    Examples:
+        >>> settings = client.semaphore("gpus").set_limit(4)
+        >>> with session.semaphore("gpus", units=2) as gpus:
+        ...     gpus.units
+        2
+    """
+
+    _inner: Units
+
+    @property
+    def units(self) -> int:
+        """Number of units that are held, or will be requested."""
+        return self._inner.units
+
+    def release(self, units: int | None = None) -> None:
+        """Release all units, or only some of them.
+
+        Raises:
+            LockLost: they were not held any more.
+
+        Examples:
+            >>> settings = client.semaphore("gpus").set_limit(4)
+            >>> with session.semaphore("gpus", units=3) as gpus:
+            ...     gpus.release(1)
+            ...     gpus.units
+            2
+        """
+        self._portal.run(self._inner.release(units))
+
+
+class SyncBarrier(SyncHeldBySession):
+    """A barrier: `with` enters when `size` sessions are there, and leaves.
+
+    Use one session for each participant: to the cluster, the tasks of a session are one.
+
+    Examples:
+        >>> with session.barrier("load-test", size=1):
+        ...     print("all are here")
+        all are here
+    """
+
+    _inner: Barrier
+
+    def finish(self, wait: Length = "1h") -> int:
+        """Leave, and wait until all have left; return how many remain after `wait`.
+
+        Raises:
+            LockLost: the session ended, so that the others may have gone on without this one.
+
+        Examples:
+            >>> with session.barrier("load-test", size=1) as barrier:
+            ...     barrier.finish(wait="10m")
+            0
+        """
+        return self._portal.run(self._inner.finish(wait))
+
+
+class SyncClaim(SyncHeldBySession):
+    """A ticket issued by another session.
+
+    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `with` does:
+    until that, no other session gets the ticket, and this session cannot be renewed.
+
+    Examples:
+        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+        >>> with client.session() as other, other.claim("printers") as claim:
+        ...     print(claim.ticket, claim.data)
+        floor-1 10.0.0.7
+    """
+
+    _inner: Claim
+
+    @property
+    def ticket(self) -> str:
+        """Name of the ticket.
+
+        Raises:
+            LockLost: the ticket is not held.
+        """
+        return self._inner.ticket
+
+    @property
+    def issuer(self) -> str:
+        """Id of the session that issued the ticket.
+
+        Raises:
+            LockLost: the ticket is not held.
+        """
+        return self._inner.issuer
+
+    @property
+    def data(self) -> Payload | None:
+        """Data that the issuer has attached to the ticket.
+
+        Raises:
+            LockLost: the ticket is not held.
+        """
+        return self._inner.data
+
+
+class SyncOffer(SyncHeld):
+    """A ticket issued by this session. It exists until the session ends or revokes it.
+
+    If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
+    `held` again when that session has ended.
+
+    Examples:
+        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+        >>> offer.state
+        'held'
+    """
+
+    _inner: Offer
+
+    @property
+    def resource(self) -> str:
+        """Name of the resource."""
+        return self._inner.resource
+
+    @property
+    def ticket(self) -> str:
+        """Name of the ticket."""
+        return self._inner.ticket
+
+    def revoke(self) -> None:
+        """Revoke the ticket. A session that has claimed it must stop and release it.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1")
+            >>> offer.revoke()
+        """
+        self._portal.run(self._inner.revoke())
+
+
+class SyncCandidacy(SyncLock):
+    """A candidate for the leadership of a group; it is the leader once `acquire` returns.
+
+    Examples:
+        >>> with session.candidate("scheduler") as leadership:
+        ...     print("leading", leadership.group)
+        leading scheduler
+    """
+
+    _inner: Candidacy
+
+    @property
+    def group(self) -> str:
+        """Name of the group."""
+        return self._inner.group
+
+    def resign(self) -> None:
+        """End the leadership. The next candidate is elected.
+
+        Examples:
+            >>> leadership = session.candidate("scheduler")
+            >>> token = leadership.acquire()
+            >>> leadership.resign()
+        """
+        self._portal.run(self._inner.resign())
+
+
 class SyncClient(ClientMixin):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
@@ -622,559 +1277,6 @@ class SyncClient(ClientMixin):
         return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
 
 
-class SyncSession(SessionMixin):
-    """A session. Use it as a context manager, or call `open` and `close`.
-
-    Examples:
-        >>> with client.session(ttl="30s") as session:
-        ...     print(session.state, session.ttl_ms)
-        held 30000
-    """
-
-    _inner: Session
-
-    @property
-    def id(self) -> str:
-        """The id of the session in the cluster."""
-        return self._inner.id
-
-    @property
-    def ttl_ms(self) -> int:
-        """The cluster ends the session this long after its last renewal."""
-        return self._inner.ttl_ms
-
-    @property
-    def token(self) -> int:
-        """The fencing token of the session.
-
-        Raises:
-            LockLost: the session is lost.
-        """
-        return self._inner.token
-
-    @property
-    def state(self) -> State:
-        """`held`, `grace`, `lost` or `free`, by the local clock."""
-        return self._inner.state
-
-    @property
-    def left_ms(self) -> int:
-        """Time until the session is lost without a renewal."""
-        return self._inner.left_ms
-
-    def ensure_held(self) -> None:
-        """Return if the session is not lost.
-
-        Raises:
-            LockLost: the session is lost, with everything it held.
-
-        Examples:
-            >>> for row in range(1000):
-            ...     session.ensure_held()  # sends no request
-        """
-        self._inner.ensure_held()
-
-    def lock(
-        self,
-        name: str,
-        *,
-        wait: Length = "30s",
-        shared: bool = False,
-        priority: int = 0,
-        note: str | None = None,
-        on_state: OnState | None = None,
-    ) -> SyncLock:
-        """Return a lock, to be acquired by `with` or `acquire`.
-
-        Args:
-            name: name of the lock.
-            wait: maximum time to wait for it.
-            shared: hold it together with other sessions that share it.
-            priority: waiters with smaller numbers come first.
-            note: what the lock is held for, such as "deploy 812"; other clients see it.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> with session.lock("orders", wait="1m", note="deploy 812") as lock:
-            ...     print(lock.state)
-            held
-        """
-        return SyncLock(
-            self._portal,
-            self._inner.lock(
-                name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
-            ),
-        )
-
-    def locks(
-        self,
-        *names: str,
-        shared: tuple[str, ...] = (),
-        wait: Length = "30s",
-        priority: int = 0,
-        on_state: OnState | None = None,
-    ) -> SyncLocks:
-        """Return several locks, which are acquired in one step.
-
-        Args:
-            names: locks to hold exclusively.
-            shared: locks to share with other sessions.
-            wait: maximum time to wait.
-            priority: waiters with smaller numbers come first.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
-            ...     sorted(locks.tokens)
-            ['account/1', 'account/2', 'rates']
-        """
-        return SyncLocks(
-            self._portal,
-            self._inner.locks(
-                *names, shared=shared, wait=wait, priority=priority, on_state=on_state
-            ),
-        )
-
-    def semaphore(
-        self,
-        name: str,
-        *,
-        units: int = 1,
-        wait: Length = "30s",
-        priority: int = 0,
-        note: str | None = None,
-        on_state: OnState | None = None,
-    ) -> SyncUnits:
-        """Return units of a semaphore, to be acquired by `with` or `acquire`.
-
-        Set the limit of the semaphore first, with `client.semaphore(name).set_limit`.
-
-        Args:
-            name: name of the semaphore.
-            units: number of units.
-            wait: maximum time to wait.
-            priority: waiters with smaller numbers come first.
-            note: what they are held for; other clients see it.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> settings = client.semaphore("gpus").set_limit(4)
-            >>> with session.semaphore("gpus", units=2) as gpus:
-            ...     gpus.units
-            2
-        """
-        return SyncUnits(
-            self._portal,
-            self._inner.semaphore(
-                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
-            ),
-        )
-
-    def barrier(
-        self, name: str, size: int, *, wait: Length = "1h", on_state: OnState | None = None
-    ) -> SyncBarrier:
-        """Return a barrier, which `size` sessions enter together by `with`.
-
-        Args:
-            name: name of the barrier.
-            size: number of sessions that have to be there.
-            wait: maximum time to wait for the others.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> with session.barrier("load-test", size=1):
-            ...     print("all are here")
-            all are here
-        """
-        return SyncBarrier(
-            self._portal, self._inner.barrier(name, size, wait=wait, on_state=on_state)
-        )
-
-    def claim(
-        self,
-        resource: str,
-        *,
-        ticket: str | None = None,
-        wait: Length = "30s",
-        on_state: OnState | None = None,
-    ) -> SyncClaim:
-        """Return a claim on a ticket, to be acquired by `with` or `acquire`.
-
-        Args:
-            resource: name of the resource.
-            ticket: name of the ticket; by default, the free one that was issued first.
-            wait: maximum time to wait.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
-            >>> with client.session() as other, other.claim("printers") as claim:
-            ...     print(claim.ticket, claim.data)
-            floor-1 10.0.0.7
-        """
-        return SyncClaim(
-            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
-        )
-
-    def issue(
-        self,
-        resource: str,
-        ticket: str,
-        data: Payload | None = None,
-        *,
-        on_state: OnState | None = None,
-    ) -> SyncOffer:
-        """Issue a ticket, which exists until this session ends or revokes it.
-
-        Issuing it again replaces the data and keeps the claim.
-
-        Examples:
-            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
-            >>> offer.state
-            'held'
-        """
-        return SyncOffer(
-            self._portal,
-            self._portal.run(self._inner.issue(resource, ticket, data, on_state=on_state)),
-        )
-
-    def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
-        """Return a candidate for the leadership of a group; `with` waits until it is elected.
-
-        Examples:
-            >>> with session.candidate("scheduler") as leadership:
-            ...     print("leading", leadership.group)
-            leading scheduler
-        """
-        return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
-
-    def explain(self, want: str | None = None) -> Explained:
-        """Explain why this session has to wait: who blocks it, since when, and what would help.
-
-        Examples:
-            >>> with client.session(name="importer") as other, other.lock("orders"):
-            ...     session.explain("/locks/orders")
-            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
-        """
-        return self._portal.run(self._inner.explain(want))
-
-    demand = ensure_held
-
-
-class SyncHeld(Handle):
-    """Something that can be held."""
-
-    _inner: Held
-
-    @property
-    def name(self) -> str:
-        """Name of the lock, semaphore, job, and so on."""
-        return self._inner.name
-
-    @property
-    def token(self) -> int:
-        """The fencing token.
-
-        Raises:
-            LockLost: it is not held, or may be held by another client.
-        """
-        return self._inner.token
-
-    @property
-    def state(self) -> State:
-        """`held`, `grace`, `lost` or `free`, by the local clock."""
-        return self._inner.state
-
-    @property
-    def lease(self) -> Lease:
-        """The lease: when the state changes without a renewal."""
-        return self._inner.lease
-
-    @property
-    def left_ms(self) -> int:
-        """Time until it is lost without a renewal."""
-        return self._inner.left_ms
-
-    def ensure_held(self) -> None:
-        """Return if it is held.
-
-        Raises:
-            LockLost: it is not held, or may be held by another client.
-
-        Examples:
-            >>> with session.lock("orders") as lock:
-            ...     for row in range(1000):
-            ...         lock.ensure_held()  # sends no request
-        """
-        self._inner.ensure_held()
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
-        return self._inner.is_exclusive
-
-    demand = ensure_held
-
-
-class SyncAcquirable(AcquirableMixin, SyncHeld):
-    """Something to acquire and release, or to use with `with`."""
-
-    _inner: Acquirable
-
-    def acquire(self, wait: Length | None = None) -> int:
-        """Acquire it, waiting at most `wait`, and return the fencing token.
-
-        Raises:
-            Refused: it was not free in time; the error has the holder.
-            LockLost: it was lost before it could be used.
-
-        Examples:
-            >>> lock = session.lock("orders")
-            >>> token = lock.acquire(wait="5s")
-            >>> lock.state
-            'held'
-        """
-        return self._portal.run(self._inner.acquire(wait), undo=partial(release_token, self._inner))
-
-    def release(self) -> None:
-        """Release it. If the cluster cannot be reached in time, this continues in the background.
-
-        Raises:
-            LockLost: it was not held any more.
-
-        Examples:
-            >>> lock = session.lock("orders")
-            >>> token = lock.acquire()
-            >>> lock.release()
-            >>> lock.state
-            'free'
-        """
-        self._portal.run(self._inner.release())
-
-
-class SyncHeldBySession(SyncAcquirable):
-    """Something held under a session.
-
-    The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
-    session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known.
-    """
-
-    _inner: HeldBySession
-
-    def check(self) -> bool:
-        """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
-
-        A revoked grant is held until it is released; the result is False once the client knows of it.
-
-        Examples:
-            >>> with session.lock("orders") as lock:
-            ...     lock.check()
-            True
-        """
-        return self._portal.run(self._inner.check())
-
-
-class SyncLock(SyncHeldBySession):
-    """A lock, held exclusively or shared with other sessions.
-
-    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
-    To share a lock between them, use one session for each.
-
-    Examples:
-        >>> with session.lock("prices", shared=True) as lock:
-        ...     print(lock.name, lock.state)
-        prices held
-    """
-
-    _inner: Lock
-
-
-class SyncLocks(SyncHeldBySession):
-    """Several locks, acquired in one step. `token` is the newest of their `tokens`.
-
-    Examples:
-        >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
-        ...     sorted(locks.tokens)
-        ['account/1', 'account/2', 'rates']
-    """
-
-    _inner: Locks
-
-    @property
-    def tokens(self) -> Mapping[str, int]:
-        """The fencing token of each lock.
-
-        Raises:
-            LockLost: the locks are not held, or may be held by another client.
-        """
-        return self._inner.tokens
-
-
-class SyncUnits(SyncHeldBySession):
-    """Units of a semaphore. Each grant has its own fencing token.
-
-    Examples:
-        >>> settings = client.semaphore("gpus").set_limit(4)
-        >>> with session.semaphore("gpus", units=2) as gpus:
-        ...     gpus.units
-        2
-    """
-
-    _inner: Units
-
-    @property
-    def units(self) -> int:
-        """Number of units that are held, or will be requested."""
-        return self._inner.units
-
-    def release(self, units: int | None = None) -> None:
-        """Release all units, or only some of them.
-
-        Raises:
-            LockLost: they were not held any more.
-
-        Examples:
-            >>> settings = client.semaphore("gpus").set_limit(4)
-            >>> with session.semaphore("gpus", units=3) as gpus:
-            ...     gpus.release(1)
-            ...     gpus.units
-            2
-        """
-        self._portal.run(self._inner.release(units))
-
-
-class SyncBarrier(SyncHeldBySession):
-    """A barrier: `with` enters when `size` sessions are there, and leaves.
-
-    Use one session for each participant: to the cluster, the tasks of a session are one.
-
-    Examples:
-        >>> with session.barrier("load-test", size=1):
-        ...     print("all are here")
-        all are here
-    """
-
-    _inner: Barrier
-
-    def finish(self, wait: Length = "1h") -> int:
-        """Leave, and wait until all have left; return how many remain after `wait`.
-
-        Raises:
-            LockLost: the session ended, so that the others may have gone on without this one.
-
-        Examples:
-            >>> with session.barrier("load-test", size=1) as barrier:
-            ...     barrier.finish(wait="10m")
-            0
-        """
-        return self._portal.run(self._inner.finish(wait))
-
-
-class SyncClaim(SyncHeldBySession):
-    """A ticket issued by another session.
-
-    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `with` does:
-    until that, no other session gets the ticket, and this session cannot be renewed.
-
-    Examples:
-        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
-        >>> with client.session() as other, other.claim("printers") as claim:
-        ...     print(claim.ticket, claim.data)
-        floor-1 10.0.0.7
-    """
-
-    _inner: Claim
-
-    @property
-    def ticket(self) -> str:
-        """Name of the ticket.
-
-        Raises:
-            LockLost: the ticket is not held.
-        """
-        return self._inner.ticket
-
-    @property
-    def issuer(self) -> str:
-        """Id of the session that issued the ticket.
-
-        Raises:
-            LockLost: the ticket is not held.
-        """
-        return self._inner.issuer
-
-    @property
-    def data(self) -> Payload | None:
-        """Data that the issuer has attached to the ticket.
-
-        Raises:
-            LockLost: the ticket is not held.
-        """
-        return self._inner.data
-
-
-class SyncOffer(SyncHeld):
-    """A ticket issued by this session. It exists until the session ends or revokes it.
-
-    If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
-    `held` again when that session has ended.
-
-    Examples:
-        >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
-        >>> offer.state
-        'held'
-    """
-
-    _inner: Offer
-
-    @property
-    def resource(self) -> str:
-        """Name of the resource."""
-        return self._inner.resource
-
-    @property
-    def ticket(self) -> str:
-        """Name of the ticket."""
-        return self._inner.ticket
-
-    def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it must stop and release it.
-
-        Examples:
-            >>> offer = session.issue("printers", "floor-1")
-            >>> offer.revoke()
-        """
-        self._portal.run(self._inner.revoke())
-
-
-class SyncCandidacy(SyncLock):
-    """A candidate for the leadership of a group; it is the leader once `acquire` returns.
-
-    Examples:
-        >>> with session.candidate("scheduler") as leadership:
-        ...     print("leading", leadership.group)
-        leading scheduler
-    """
-
-    _inner: Candidacy
-
-    @property
-    def group(self) -> str:
-        """Name of the group."""
-        return self._inner.group
-
-    def resign(self) -> None:
-        """End the leadership. The next candidate is elected.
-
-        Examples:
-            >>> leadership = session.candidate("scheduler")
-            >>> token = leadership.acquire()
-            >>> leadership.resign()
-        """
-        self._portal.run(self._inner.resign())
-
-
 class SyncSemaphore(Handle):
     """A semaphore: its limit, holders and waiters.
 
@@ -1650,22 +1752,6 @@ class SyncTube(TubeMixin):
         return self._portal.run(self._inner.kick(most))
 
 
-class SyncAttempt(SyncHeld):
-    """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
-
-    _inner: Attempt
-
-    @property
-    def attempt(self) -> int:
-        """Number of this attempt, starting at 1."""
-        return self._inner.attempt
-
-    @property
-    def failures(self) -> int:
-        """Number of earlier attempts that failed."""
-        return self._inner.failures
-
-
 class SyncJob(JobMixin, SyncAttempt):
     """A reserved job.
 
@@ -1994,6 +2080,8 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
         """
         self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
 
+    _task_class = SyncTask
+
 
 class SyncElection(SyncService):
     """The election of a group: read the leader, or become a candidate.
@@ -2048,92 +2136,3 @@ class SyncElection(SyncService):
             signals,
             grace,
         )
-
-
-class SyncTask(SyncAttempt):
-    """An attempt at a task.
-
-    Examples:
-        >>> counts = client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
-        >>> runner = client.runner("imports")
-        >>> @runner.task
-        ... def load(task):
-        ...     print(task.id, task.data, task.attempt)
-        ...     runner.stop()
-        >>> runner.run()
-        orders s3://in/7 1
-    """
-
-    _inner: Task
-
-    @property
-    def id(self) -> str:
-        """Id of the task."""
-        return self._inner.id
-
-    @property
-    def pool(self) -> str:
-        """Name of its pool."""
-        return self._inner.pool
-
-    @property
-    def session(self) -> SyncSession:
-        """The session that holds the task."""
-        return SyncSession(self._portal, self._inner.session)
-
-    @property
-    def data(self) -> Any:
-        """Data of the task."""
-        return self._inner.data
-
-    @property
-    def slot_ms(self) -> int | None:
-        """Scheduled time in ms since 1970, or None if the task has no schedule."""
-        return self._inner.slot_ms
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
-        return self._inner.is_exclusive
-
-    def done(self) -> None:
-        """Finish the task.
-
-        Examples:
-            >>> counts = client.pool("imports").put(["orders"])
-            >>> runner = client.runner("imports")
-            >>> @runner.task
-            ... def load(task):
-            ...     runner.stop()
-            ...     task.done()
-            ...     print(task.state)
-            >>> runner.run()
-            free
-        """
-        self._portal.run(self._inner.done())
-
-    def release(
-        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
-    ) -> None:
-        """Release the task for another attempt, by any runner.
-
-        Args:
-            delay: time until the next attempt.
-            error: the error if the attempt has failed. It is counted and shown.
-            final: with an error: no further attempt, until the task is run manually or put again.
-
-        Examples:
-            >>> counts = client.pool("imports").put(["orders"])
-            >>> runner = client.runner("imports")
-            >>> @runner.task
-            ... def load(task):
-            ...     runner.stop()
-            ...     task.release(delay="10m")
-            >>> runner.run()
-            >>> client.pool("imports").task("orders")
-            TaskView(id='orders', state='delayed', ...)
-        """
-        self._portal.run(self._inner.release(delay=delay, error=error, final=final))
-
-
-RunnerMixin._task_class = SyncTask
