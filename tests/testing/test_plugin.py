@@ -36,7 +36,7 @@ def test_the_plugin_imports_nothing_without_a_fixture(project: Project) -> None:
     result.assert_outcomes(passed=1)
     (line,) = (line for line in result.outlines if "loaded:" in line)
     names = json.loads(line.partition("loaded:")[2].strip().removesuffix("."))
-    assert names == ["coterie", "coterie.testing", "coterie.testing.plugin"]
+    assert names == ["coterie", "coterie.testing", "coterie.testing.plugin", "coterie.version"]
 
 
 def test_it_can_be_switched_off(project: Project) -> None:

@@ -32,7 +32,7 @@ def serve(desk: Path) -> None:
     """Process requests until the process is killed."""
     for name in (*COMMANDS, *PRIMITIVES):
         main.get_command(None, name)  # type: ignore[arg-type]
-    for name in ("rendering", "work_jobs", "yaml"):
+    for name in ("support.rendering", "run.work_jobs"):
         importlib.import_module(f"coterie.cli.{name}")
     # Collect ended children. Their exit codes were already reported.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
