@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.dev import up
-from coterie.client.rpc.responses import ClusterView
 from coterie.config.loading import load
 from coterie.launcher.cluster import (
     CannotStart,
@@ -19,6 +18,7 @@ from coterie.launcher.cluster import (
     members_from_ports,
     members_on_free_ports,
 )
+from tests.cli.admin.test_status import state as view_of
 
 
 def prepared(folder: Path, count: int = 3) -> LocalCluster:
@@ -95,7 +95,7 @@ class TestShown:
     def test_the_welcome_has_urls_and_examples(self, tmp_path: Path) -> None:
         """For different nodes."""
         cluster = LocalCluster(tmp_path, members_from_ports(3, http_base=7101, peer_base=7201))
-        state = ClusterView("local", "n1", 1, 1, 1, [], leader="n2")
+        state = view_of(leader="n2")
         lines = up.welcome(cluster, state).splitlines()
         tries = [line for line in lines if "curl" in line]
         assert lines[2].split() == ["n2", "http://127.0.0.1:7102", "leader"]
@@ -121,7 +121,7 @@ class TestShown:
         """As the user called `coterie`, with endpoints if they are not the default."""
         monkeypatch.setattr("sys.argv", [".venv/bin/coterie", "dev"])
         cluster = LocalCluster(tmp_path, members_from_ports(3, http_base=http_base, peer_base=7201))
-        state = ClusterView("local", "n1", 1, 1, 1, [], leader="n2")
+        state = view_of(leader="n2")
         lines = [shlex.split(line) for line in up.welcome(cluster, state).splitlines()]
         assert [".venv/bin/coterie", *words] in lines
 
