@@ -24,8 +24,9 @@ from typing import Protocol
 
 import coterie
 from coterie.client.aio import Client
-from coterie.client.responses import ClusterState
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc import operations
+from coterie.client.rpc.responses import ClusterView
+from coterie.client.rpc.retry import Policy
 from coterie.config.settings import FRONTS
 from coterie.config.values import Address
 from coterie.errors import CoterieError
@@ -277,7 +278,7 @@ class LocalCluster:
             await self.ended(name)
         return killed
 
-    async def state(self, name: str) -> ClusterState | None:
+    async def state(self, name: str) -> ClusterView | None:
         """Return a node's view of the cluster; None if it does not respond."""
         try:
             async with Client(
@@ -302,14 +303,14 @@ class LocalCluster:
             while True:
                 self._check_running(self._processes)
                 try:
-                    await client.call(Request("POST", "/v1/cluster/init", {}))
+                    await client.call(operations.init_cluster())
                 except CoterieError as error:
                     if error.code != "already_initialized":
                         await asyncio.sleep(POLL_EVERY_S)
                         continue
                 return
 
-    async def until_ready(self, *names: str, within_s: float) -> ClusterState:
+    async def until_ready(self, *names: str, within_s: float) -> ClusterView:
         """Wait until these nodes (by default, all running ones) are ready and agree on the leader.
 
         Raises:

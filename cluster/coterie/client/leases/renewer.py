@@ -9,7 +9,6 @@ object that represents it was garbage-collected, and in a forked process.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import threading
 import weakref
@@ -20,10 +19,9 @@ from typing import Any, Self, TypeAlias
 
 from coterie.api.schema.durations import roughly
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
+from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, LockLost, Refused
-
-LOG = logging.getLogger("coterie")
 
 # The longest time between two checks: the loop's timers stand still while the machine is suspended, and
 # Python does not report the end of a thread.
@@ -104,7 +102,7 @@ class Owner:
 
 
 class LeaseRenewer:
-    """Renews one lease. Use it in one event loop; `state` and `demand` work in any thread.
+    """Renews one lease. Use it in one event loop; `state` and `ensure_held` work in any thread.
 
     Args:
         lease: the lease as it was granted.
@@ -174,7 +172,7 @@ class LeaseRenewer:
             return not self.was_refused and self.clock() < self.lease.lost_at_ms
         return self.state != "lost"
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if the lease is not lost.
 
         Raises:
@@ -202,14 +200,14 @@ class LeaseRenewer:
             LockLost: the lease was lost.
         """
         while self.state != "held":
-            self.demand()
+            self.ensure_held()
             self._changed.clear()
             await self._changed.wait()
 
     async def renew_now(self) -> None:
         """Renew the lease, and raise the errors of the renewal."""
         assert self._renew is not None, "it cannot be renewed"
-        self.demand()
+        self.ensure_held()
         self.lease.renewed(await self._renew(self.lease.interval_ms), self.clock())
         self.check()
 
@@ -265,6 +263,12 @@ class LeaseRenewer:
         """End the lease before its time."""
         self.lease.lose(reason)
         self.check()
+
+    def on_cluster_replaced(self, why: str) -> None:
+        """End the lease, because its cluster does not exist any more."""
+        if not self.is_stopped:
+            self.was_refused = True
+            self.lose(why)
 
     def listen(self, key: object, listener: OnState) -> None:
         """Call a listener on every change, after those that were added before it."""

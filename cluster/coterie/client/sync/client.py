@@ -6,6 +6,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -13,27 +14,47 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.holdings import Candidacy, Claim, HeldBySession, Lock, Locks, Offer, Units
-from coterie.client.jobs import DeadLetter, Job, Moment, OnError, PutJob, Tube, Worker
-from coterie.client.leases.held import Acquirable, Held, State
+from coterie.client.jobs import Job, Moment, Tube
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.held import Acquirable, Attempt, Held, State, release_token
+from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
-from coterie.client.responses import (
-    ClusterState,
-    Leadership,
-    LockGrant,
-    LockState,
-    OpenedSession,
-    RenewedSession,
-    RevokeStatus,
-    TokenCheck,
-)
-from coterie.client.rooms import Place, PlaceStatus, Room
+from coterie.client.leases.session import OpenedSession
+from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.rooms import Place, Room
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
 from coterie.client.rpc.payloads import Payload
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, Request, Response
-from coterie.client.semaphores import Resource, Semaphore
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.responses import (
+    BatchResult,
+    ClusterView,
+    DeadLetter,
+    Explained,
+    FifoCreated,
+    FifoTicketView,
+    FifoView,
+    JobPut,
+    LeaderView,
+    LockGranted,
+    LockView,
+    PlaceView,
+    PoolView,
+    ResourceView,
+    RevokeStatus,
+    RoomSet,
+    RoomView,
+    SemaphoreSet,
+    SemaphoreView,
+    TaskRan,
+    TasksPut,
+    TaskView,
+    TokenChecked,
+    TubeView,
+)
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
+from coterie.client.semaphores import Semaphore, Units
 from coterie.client.session import Session
 from coterie.client.sync.mixins import (
     AcquirableMixin,
@@ -46,557 +67,170 @@ from coterie.client.sync.mixins import (
     TubeMixin,
     in_thread,
 )
-from coterie.client.tasks import Pool, Runner, Task
-from coterie.client.workers.attempts import MAX_FAILURES, Attempt, AttemptService
+from coterie.client.tasks import Pool
+from coterie.client.tickets import Claim, Offer, Resource
+from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
 from coterie.client.workers.elections import Election, Leader
+from coterie.client.workers.runner import Runner, Task
 from coterie.client.workers.service import GRACE, Handler, Service
+from coterie.client.workers.worker import OnError, Worker
 
 
-class SyncClient(ClientMixin):
-    """A client of one cluster. Use it as a context manager, or call `close`.
+class SyncHeld(Handle):
+    """Something that can be held."""
 
-    Args:
-        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas.
-        policy: retry policy.
-        timeout_ms: default time limit of a call, without the time that it waits in a queue.
-        clock: a monotonic clock in ms.
-        tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
-            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. Without it,
-            `https://` endpoints are verified against the system's certificate authorities.
-        token: access token, or a `Path` of a file that contains it; by default, that of the environment
-            variable COTERIE_ACCESS_TOKEN, or of the file in COTERIE_ACCESS_TOKEN_FILE.
-
-    Raises:
-        ValueError: an endpoint is invalid, or there is none.
-        OSError: the file of certificate authorities cannot be read (`ssl.SSLError`: it has none).
-
-    Examples:
-        >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
-        ...     with client.session() as session, session.lock("orders") as lock:
-        ...         print(lock.state)
-        held
-    """
-
-    _inner: Client
-
-    def __init__(
-        self,
-        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
-        *,
-        policy: Policy | None = None,
-        timeout_ms: int = 10_000,
-        clock: Callable[[], int] = now_ms,
-        tls: ssl.SSLContext | str | Path | None = None,
-        token: str | Path | None = None,
-    ):
-        self._wrap(
-            Client(
-                endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
-            )
-        )
+    _inner: Held
 
     @property
-    def clock(self) -> Callable[[], int]:
-        """The clock of the client, in ms."""
-        return self._inner.clock
+    def name(self) -> str:
+        """Name of the lock, semaphore, job, and so on."""
+        return self._inner.name
 
-    def open_session(
-        self,
-        *,
-        ttl_ms: int,
-        name: str | None = None,
-        meta: Mapping[str, object] | None = None,
-        timeout_ms: int | None = None,
-    ) -> OpenedSession:
-        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000, name="importer")
-            >>> opened.expires_in_ms
-            60000
-        """
-        return self._portal.run(
-            self._inner.open_session(ttl_ms=ttl_ms, name=name, meta=meta, timeout_ms=timeout_ms)
-        )
-
-    def keepalive(
-        self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> RenewedSession:
-        """Renew a session for its whole TTL.
+    @property
+    def token(self) -> int:
+        """The fencing token.
 
         Raises:
-            Refused: `session_expired` or `session_not_found`: everything it held is lost.
-                `revoked`: nothing was renewed, because the session must release `grants` first.
-
-        Examples:
-            >>> renewed = client.keepalive(session.id)
-            >>> renewed.expires_in_ms
-            10000
+            LockLost: it is not held, or may be held by another client.
         """
-        return self._portal.run(
-            self._inner.keepalive(session, timeout_ms=timeout_ms, policy=policy)
-        )
+        return self._inner.token
 
-    def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately.
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        return self._inner.state
 
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.close_session(opened.session)
-        """
-        self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
+    @property
+    def lease(self) -> Lease:
+        """The lease: when the state changes without a renewal."""
+        return self._inner.lease
 
-    def revoke_session(
-        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
-    ) -> RevokeStatus:
-        """Make the client of a session stop and close it; it cannot be renewed any more.
+    @property
+    def left_ms(self) -> int:
+        """Time until it is lost without a renewal."""
+        return self._inner.left_ms
 
-        The other arguments are those of `revoke`.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.revoke_session(opened.session, force=True)
-            RevokeStatus(ended=True, ends_within_ms=0)
-        """
-        return self._portal.run(
-            self._inner.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
-        )
-
-    def acquire(
-        self,
-        session: str,
-        name: str,
-        *,
-        wait_ms: int = 0,
-        is_shared: bool = False,
-        priority: int = 0,
-        timeout_ms: int | None = None,
-    ) -> LockGrant:
-        """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
+    def ensure_held(self) -> None:
+        """Return if it is held.
 
         Raises:
-            Refused: `lock_held` with the holder, or `session_expired`.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.acquire(opened.session, "orders", wait_ms=5_000)
-            LockGrant(name='orders', token=..., mode='exclusive', session=...)
-        """
-        return self._portal.run(
-            self._inner.acquire(
-                session,
-                name,
-                wait_ms=wait_ms,
-                is_shared=is_shared,
-                priority=priority,
-                timeout_ms=timeout_ms,
-            )
-        )
-
-    def release(
-        self, session: str, name: str, token: int, *, timeout_ms: int | None = None
-    ) -> None:
-        """Release a lock acquired by `acquire`.
-
-        Raises:
-            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> grant = client.acquire(opened.session, "orders")
-            >>> client.release(opened.session, "orders", grant.token)
-        """
-        self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
-
-    def revoke(
-        self,
-        name: str,
-        token: int | None = None,
-        *,
-        reason: str | None = None,
-        force: bool = False,
-        wait_ms: int = 0,
-    ) -> RevokeStatus:
-        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
-
-        Args:
-            token: only this grant; by default, all.
-            reason: shown to the holder.
-            force: take the lock at once. The holder may still be working, so there can be two.
-            wait_ms: how long to wait for the end of the grants.
-
-        Raises:
-            StaleToken: the lock is held, but not with this token.
-
-        Examples:
-            >>> opened = client.open_session(ttl_ms=60_000)
-            >>> grant = client.acquire(opened.session, "orders")
-            >>> client.revoke("orders", reason="deploy 812")
-            RevokeStatus(ended=False, ends_within_ms=...)
-        """
-        return self._portal.run(
-            self._inner.revoke(name, token, reason=reason, force=force, wait_ms=wait_ms)
-        )
-
-    def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenCheck:
-        """Return whether a fencing token belongs to a current grant of the lock.
+            LockLost: it is not held, or may be held by another client.
 
         Examples:
             >>> with session.lock("orders") as lock:
-            ...     client.check("orders", lock.token)
-            TokenCheck(valid=True, current_token=...)
+            ...     for row in range(1000):
+            ...         lock.ensure_held()  # sends no request
         """
-        return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
+        self._inner.ensure_held()
 
-    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockState:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
+        return self._inner.is_exclusive
 
-        Examples:
-            >>> client.lock("orders")
-            LockState(name='orders', holders=[], waiters=[])
-        """
-        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
+    demand = ensure_held
 
-    def cluster(self, *, timeout_ms: int | None = None) -> ClusterState:
-        """Return the state of the cluster, as the responding node sees it.
 
-        Examples:
-            >>> state = client.cluster()
-            >>> state.leader
-            'n1'
-        """
-        return self._portal.run(self._inner.cluster(timeout_ms=timeout_ms))
+class SyncAttempt(SyncHeld):
+    """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
 
-    def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> Leadership:
-        """Transfer the leadership to a node, or to the most suitable one.
+    _inner: Attempt
 
-        Raises:
-            NodeNotFound: the cluster has no such node.
+    @property
+    def attempt(self) -> int:
+        """Number of this attempt, starting at 1."""
+        return self._inner.attempt
 
-        Examples:
-            >>> client.transfer("n1")
-            Leadership(leader='n1', term=...)
-        """
-        return self._portal.run(self._inner.transfer(to, timeout_ms=timeout_ms))
+    @property
+    def failures(self) -> int:
+        """Number of earlier attempts that failed."""
+        return self._inner.failures
 
-    def explain(
-        self, session: str, want: str | None = None, *, timeout_ms: int | None = None
-    ) -> dict[str, Any]:
-        """Explain why a session has to wait: who blocks it, since when, and what would help.
 
-        Args:
-            session: id of the session.
-            want: a path such as `/locks/orders`; by default, everything the session waits for.
+class SyncTask(SyncAttempt):
+    """An attempt at a task.
 
-        Examples:
-            >>> with client.session(name="importer") as other, other.lock("orders"):
-            ...     client.explain(session.id, "/locks/orders")
-            {...'position': 1, ...'holders': [{'session': ...}], ...}
-        """
-        return self._portal.run(self._inner.explain(session, want, timeout_ms=timeout_ms))
+    Examples:
+        >>> counts = client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
+        >>> runner = client.runner("imports")
+        >>> @runner.task
+        ... def load(task):
+        ...     print(task.id, task.data, task.attempt)
+        ...     runner.stop()
+        >>> runner.run()
+        orders s3://in/7 1
+    """
 
-    def batch(
-        self,
-        commands: Iterable[Mapping[str, object]],
-        *,
-        atomic: bool = False,
-        timeout_ms: int | None = None,
-    ) -> list[dict[str, Any]]:
-        """Run several commands in one step.
+    _inner: Task
 
-        Args:
-            commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
-                fields of the request body next to `call`.
-            atomic: run either all commands or none.
+    @property
+    def id(self) -> str:
+        """Id of the task."""
+        return self._inner.id
 
-        Returns:
-            `{"status", "body"}` of each command, in the same order.
+    @property
+    def pool(self) -> str:
+        """Name of its pool."""
+        return self._inner.pool
 
-        Raises:
-            BatchRefused: the batch is atomic, and a command was refused.
+    @property
+    def session(self) -> SyncSession:
+        """The session that holds the task."""
+        return SyncSession(self._portal, self._inner.session)
 
-        Examples:
-            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
-            >>> [result["status"] for result in client.batch(puts)]
-            [201, 201]
-        """
-        return self._portal.run(self._inner.batch(commands, atomic=atomic, timeout_ms=timeout_ms))
+    @property
+    def data(self) -> Any:
+        """Data of the task."""
+        return self._inner.data
 
-    def watch(
-        self,
-        *paths: str,
-        session: str | None = None,
-        after: int | None = None,
-        silent_ms: int = 12_000,
-    ) -> Generator[WatchItem, None, None]:
-        """Yield events as they happen. After a failure, the watch continues at another node.
+    @property
+    def slot_ms(self) -> int | None:
+        """Scheduled time in ms since 1970, or None if the task has no schedule."""
+        return self._inner.slot_ms
 
-        Args:
-            paths: yield only events of these paths, such as `/locks/orders`. A path that ends with `/`
-                or `*` is a prefix, such as `/locks/` or `/locks/ord*`.
-            session: yield only events of this session.
-            after: log position after which to start; by default, now.
-            silent_ms: time without data after which the connection counts as broken. Nodes send a
-                comment every 5 s.
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
+        return self._inner.is_exclusive
 
-        Yields:
-            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
-            again.
-
-        Raises:
-            Refused: the request is invalid.
-
-        Examples:
-            >>> token = session.lock("orders").acquire()
-            >>> for event in client.watch("/locks/", after=0):
-            ...     print(event.what, event.path)
-            ...     break
-            granted /locks/orders
-        """
-        return self._portal.each(
-            self._inner.watch(*paths, session=session, after=after, silent_ms=silent_ms)
-        )
-
-    def call(
-        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> Response:
-        """Send any request, and repeat it after failures if that is safe.
-
-        Args:
-            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
-            timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
-            policy: retry policy of this call, instead of the client's.
-
-        Examples:
-            >>> from coterie.client.rpc.retry import Request
-            >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
-            >>> response.body["locks"]
-            []
-        """
-        return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
-
-    def session(
-        self,
-        *,
-        ttl: Length = "10s",
-        name: str | None = None,
-        meta: Mapping[str, object] | None = None,
-        owner: threading.Thread | Literal["process"] | None = None,
-        on_state: OnState | None = None,
-        resume: str | None = None,
-    ) -> SyncSession:
-        """Return a session, to be opened by `with` or `open`. It is renewed automatically.
-
-        Args:
-            ttl: the cluster ends the session this long after its last renewal.
-            name: name of the session; other clients see it.
-            meta: further data about the session; other clients see it.
-            owner: the session is renewed until its owner ends: by default the task or thread that opens
-                it. With "process", it is renewed as long as the process refers to it.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-            resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired or has a revoked grant, a new session replaces it.
-
-        Examples:
-            >>> with client.session(ttl="30s", name="importer") as session:
-            ...     print(session.state)
-            held
-        """
-        return SyncSession(
-            self._portal,
-            self._inner.session(
-                ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
-            ),
-        )
-
-    def semaphore(self, name: str) -> SyncSemaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
-
-        Examples:
-            >>> client.semaphore("gpus").set_limit(4)
-            {'name': 'gpus', 'limit': 4, ...}
-        """
-        return SyncSemaphore(self._portal, self._inner.semaphore(name))
-
-    def resource(self, name: str) -> SyncResource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`.
-
-        Examples:
-            >>> offer = session.issue("printers", "floor-1")
-            >>> client.resource("printers").show()
-            {...'floor-1'...}
-        """
-        return SyncResource(self._portal, self._inner.resource(name))
-
-    def fifo(self, name: str) -> SyncFifo:
-        """Return a FIFO queue.
-
-        Examples:
-            >>> checkout = client.fifo("checkout")
-            >>> settings = checkout.create()
-            >>> with checkout.turn(wait="5m") as turn:
-            ...     print(turn.state)
-            held
-        """
-        return SyncFifo(self._portal, self._inner.fifo(name))
-
-    def room(self, name: str) -> SyncRoom:
-        """Return a waiting room.
-
-        Examples:
-            >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
-        """
-        return SyncRoom(self._portal, self._inner.room(name))
-
-    def tube(self, name: str) -> SyncTube:
-        """Return a tube of jobs.
-
-        Examples:
-            >>> client.tube("mail").put("welcome")
-            PutJob(job=..., tube='mail', state='ready')
-        """
-        return SyncTube(self._portal, self._inner.tube(name))
-
-    def worker(
-        self,
-        *tubes: str,
-        handle: Handler[SyncJob],
-        concurrency: int = 1,
-        on_error: OnError = "release",
-        retry: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
-        max_run_time: Length | None = None,
-        on_lost: Callable[[Job], object] | None = None,
-    ) -> SyncWorker:
-        """Return a worker, which reserves jobs and calls a function with each.
-
-        Args:
-            tubes: names of the tubes.
-            handle: the function. When it returns, the job is done, unless the function has ended it.
-                When it raises an exception, `on_error` applies.
-            concurrency: number of jobs at the same time.
-            on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: pause before the first retry. It doubles with every failure, up to an hour.
-            max_failures: bury a job without a dead letter after this many failures; None: never.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
-            on_lost: called with a job whose reservation was lost while it was handled.
-
-        Examples:
-            >>> def send(job):
-            ...     print(job.body)
-            ...     worker.stop()
-            >>> put = client.tube("mail").put("welcome")
-            >>> worker = client.worker("mail", handle=send, concurrency=4)
-            >>> worker.run()
-            welcome
-        """
-        return SyncWorker(
-            self._portal,
-            self._inner.worker(
-                *tubes,
-                handle=in_thread(SyncJob, self._portal, handle),
-                concurrency=concurrency,
-                on_error=on_error,
-                retry=retry,
-                max_failures=max_failures,
-                max_run_time=max_run_time,
-                on_lost=on_lost,
-            ),
-        )
-
-    def pool(self, name: str) -> SyncPool:
-        """Return a pool of tasks.
-
-        Examples:
-            >>> client.pool("imports").put(["customers", "orders"])
-            {'pool': 'imports', 'added': 2, ...}
-        """
-        return SyncPool(self._portal, self._inner.pool(name))
-
-    def runner(
-        self,
-        pool: str,
-        *,
-        concurrency: int = 1,
-        ttl: Length = "30s",
-        name: str | None = None,
-        retry: Length = "1s",
-        tick: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
-        max_run_time: Length | None = None,
-        on_error: Callable[[Task | None, Exception], object] | None = None,
-    ) -> SyncRunner:
-        """Return a runner, which gets its share of a pool's tasks and calls a function with each.
-
-        Args:
-            pool: name of the pool.
-            concurrency: number of tasks at the same time.
-            ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
-            name: name of its session.
-            retry: pause before the first retry of a task. It doubles with every failure, up to 5 minutes.
-            tick: how often the runner asks for more tasks while it is working.
-            max_failures: give a task up after this many failures, unless the task has its own limit;
-                None: never.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
-            on_error: called with a task and the exception it raised, or with None and an error of the
-                cluster.
+    def done(self) -> None:
+        """Finish the task.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
-            >>> runner = client.runner("imports", concurrency=4)
+            >>> runner = client.runner("imports")
             >>> @runner.task
             ... def load(task):
-            ...     print(task.id)
             ...     runner.stop()
+            ...     task.done()
+            ...     print(task.state)
             >>> runner.run()
-            orders
+            free
         """
-        return SyncRunner(
-            self._portal,
-            self._inner.runner(
-                pool,
-                concurrency=concurrency,
-                ttl=ttl,
-                name=name,
-                retry=retry,
-                tick=tick,
-                max_failures=max_failures,
-                max_run_time=max_run_time,
-                on_error=on_error,
-            ),
-        )
+        self._portal.run(self._inner.done())
 
-    def election(
-        self,
-        group: str,
-        *,
-        name: str | None = None,
-        ttl: Length = "10s",
-        on_elected: Callable[[int], object] | None = None,
-        on_deposed: Callable[[int], object] | None = None,
-    ) -> SyncElection:
-        """Return the election of a group, to read the leader or to become a candidate.
+    def release(
+        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
+    ) -> None:
+        """Release the task for another attempt, by any runner.
 
         Args:
-            group: name of the group.
-            name: name of this candidate's session, shown to those who read the leader.
-            ttl: if the leader dies, there is no leader for this time.
-            on_elected: called with the fencing token when this candidate becomes the leader.
-            on_deposed: called with the fencing token when its leadership ends, for any reason.
+            delay: time until the next attempt.
+            error: the error if the attempt has failed. It is counted and shown.
+            final: with an error: no further attempt, until the task is run manually or put again.
 
         Examples:
-            >>> def lead(leadership):
-            ...     print("leading", leadership.group)
-            >>> client.election("scheduler", name="web-1").run(lead)
-            leading scheduler
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports")
+            >>> @runner.task
+            ... def load(task):
+            ...     runner.stop()
+            ...     task.release(delay="10m")
+            >>> runner.run()
+            >>> client.pool("imports").task("orders")
+            TaskView(id='orders', state='delayed', ...)
         """
-        return SyncElection(
-            self._portal,
-            self._inner.election(
-                group, name=name, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
-            ),
-        )
+        self._portal.run(self._inner.release(delay=delay, error=error, final=final))
 
 
 class SyncSession(SessionMixin):
@@ -614,6 +248,11 @@ class SyncSession(SessionMixin):
     def id(self) -> str:
         """The id of the session in the cluster."""
         return self._inner.id
+
+    @property
+    def ttl_ms(self) -> int:
+        """The cluster ends the session this long after its last renewal."""
+        return self._inner.ttl_ms
 
     @property
     def token(self) -> int:
@@ -634,7 +273,7 @@ class SyncSession(SessionMixin):
         """Time until the session is lost without a renewal."""
         return self._inner.left_ms
 
-    def demand(self) -> None:
+    def ensure_held(self) -> None:
         """Return if the session is not lost.
 
         Raises:
@@ -642,14 +281,9 @@ class SyncSession(SessionMixin):
 
         Examples:
             >>> for row in range(1000):
-            ...     session.demand()  # sends no request
+            ...     session.ensure_held()  # sends no request
         """
-        self._inner.demand()
-
-    @property
-    def ttl_ms(self) -> int:
-        """The cluster ends the session this long after its last renewal."""
-        return self._inner.ttl_ms
+        self._inner.ensure_held()
 
     def lock(
         self,
@@ -825,68 +459,17 @@ class SyncSession(SessionMixin):
         """
         return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
 
-    def explain(self, want: str | None = None) -> dict[str, Any]:
+    def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.
 
         Examples:
             >>> with client.session(name="importer") as other, other.lock("orders"):
             ...     session.explain("/locks/orders")
-            {...'position': 1, ...'holders': [{'session': ...}], ...}
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
         """
         return self._portal.run(self._inner.explain(want))
 
-
-class SyncHeld(Handle):
-    """Something that can be held."""
-
-    _inner: Held
-
-    @property
-    def name(self) -> str:
-        """Name of the lock, semaphore, job, and so on."""
-        return self._inner.name
-
-    @property
-    def token(self) -> int:
-        """The fencing token.
-
-        Raises:
-            LockLost: it is not held, or may be held by another client.
-        """
-        return self._inner.token
-
-    @property
-    def state(self) -> State:
-        """`held`, `grace`, `lost` or `free`, by the local clock."""
-        return self._inner.state
-
-    @property
-    def lease(self) -> Lease:
-        """The lease: when the state changes without a renewal."""
-        return self._inner.lease
-
-    @property
-    def left_ms(self) -> int:
-        """Time until it is lost without a renewal."""
-        return self._inner.left_ms
-
-    def demand(self) -> None:
-        """Return if it is held.
-
-        Raises:
-            LockLost: it is not held, or may be held by another client.
-
-        Examples:
-            >>> with session.lock("orders") as lock:
-            ...     for row in range(1000):
-            ...         lock.demand()  # sends no request
-        """
-        self._inner.demand()
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
-        return self._inner.is_exclusive
+    demand = ensure_held
 
 
 class SyncAcquirable(AcquirableMixin, SyncHeld):
@@ -907,7 +490,7 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
             >>> lock.state
             'held'
         """
-        return self._portal.run(self._inner.acquire(wait), undo=self._inner._release_token)
+        return self._portal.run(self._inner.acquire(wait), undo=partial(release_token, self._inner))
 
     def release(self) -> None:
         """Release it. If the cluster cannot be reached in time, this continues in the background.
@@ -1148,12 +731,558 @@ class SyncCandidacy(SyncLock):
         self._portal.run(self._inner.resign())
 
 
+class SyncClient(ClientMixin):
+    """A client of one cluster. Use it as a context manager, or call `close`.
+
+    Args:
+        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas.
+        policy: retry policy.
+        timeout_ms: default time limit of a call, without the time that it waits in a queue.
+        clock: a monotonic clock in ms.
+        tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
+            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. Without it,
+            `https://` endpoints are verified against the system's certificate authorities.
+        token: access token, or a `Path` of a file that contains it; by default, that of the environment
+            variable COTERIE_ACCESS_TOKEN, or of the file in COTERIE_ACCESS_TOKEN_FILE.
+
+    Raises:
+        ValueError: an endpoint is invalid, or there is none.
+        OSError: the file of certificate authorities cannot be read (`ssl.SSLError`: it has none).
+
+    Examples:
+        >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
+        ...     with client.session() as session, session.lock("orders") as lock:
+        ...         print(lock.state)
+        held
+    """
+
+    _inner: Client
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
+        *,
+        policy: Policy | None = None,
+        timeout_ms: int = 10_000,
+        clock: Callable[[], int] = now_ms,
+        tls: ssl.SSLContext | str | Path | None = None,
+        token: str | Path | None = None,
+    ):
+        self._wrap(
+            Client(
+                endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
+            )
+        )
+
+    @property
+    def clock(self) -> Callable[[], int]:
+        """The clock of the client, in ms."""
+        return self._inner.clock
+
+    def session(
+        self,
+        *,
+        ttl: Length = "10s",
+        name: str | None = None,
+        meta: Mapping[str, object] | None = None,
+        owner: threading.Thread | Literal["process"] | None = None,
+        on_state: OnState | None = None,
+        resume: str | None = None,
+    ) -> SyncSession:
+        """Return a session, to be opened by `with` or `open`. It is renewed automatically.
+
+        Args:
+            ttl: the cluster ends the session this long after its last renewal.
+            name: name of the session; other clients see it.
+            meta: further data about the session; other clients see it.
+            owner: the session is renewed until its owner ends: by default the task or thread that opens
+                it. With "process", it is renewed as long as the process refers to it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
+            resume: the `id` of a session of a process that has ended. The new session takes over what
+                it holds. If it has expired or has a revoked grant, a new session replaces it.
+
+        Examples:
+            >>> with client.session(ttl="30s", name="importer") as session:
+            ...     print(session.state)
+            held
+        """
+        return SyncSession(
+            self._portal,
+            self._inner.session(
+                ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
+            ),
+        )
+
+    def semaphore(self, name: str) -> SyncSemaphore:
+        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
+
+        Examples:
+            >>> client.semaphore("gpus").set_limit(4)
+            SemaphoreSet(name='gpus', limit=4, ...)
+        """
+        return SyncSemaphore(self._portal, self._inner.semaphore(name))
+
+    def resource(self, name: str) -> SyncResource:
+        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1")
+            >>> client.resource("printers").show()
+            ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
+        """
+        return SyncResource(self._portal, self._inner.resource(name))
+
+    def fifo(self, name: str) -> SyncFifo:
+        """Return a FIFO queue.
+
+        Examples:
+            >>> checkout = client.fifo("checkout")
+            >>> settings = checkout.create()
+            >>> with checkout.turn(wait="5m") as turn:
+            ...     print(turn.state)
+            held
+        """
+        return SyncFifo(self._portal, self._inner.fifo(name))
+
+    def room(self, name: str) -> SyncRoom:
+        """Return a waiting room.
+
+        Examples:
+            >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
+            RoomSet(room='sale', window_size=100, ...)
+        """
+        return SyncRoom(self._portal, self._inner.room(name))
+
+    def tube(self, name: str) -> SyncTube:
+        """Return a tube of jobs.
+
+        Examples:
+            >>> client.tube("mail").put("welcome")
+            JobPut(job=..., tube='mail', state='ready')
+        """
+        return SyncTube(self._portal, self._inner.tube(name))
+
+    def worker(
+        self,
+        *tubes: str,
+        handle: Handler[SyncJob],
+        concurrency: int = 1,
+        on_error: OnError = "release",
+        retry: Length = "1s",
+        max_failures: int | None = MAX_FAILURES,
+        max_run_time: Length | None = None,
+        on_lost: Callable[[Job], object] | None = None,
+    ) -> SyncWorker:
+        """Return a worker, which reserves jobs and calls a function with each.
+
+        Args:
+            tubes: names of the tubes.
+            handle: the function. When it returns, the job is done, unless the function has ended it.
+                When it raises an exception, `on_error` applies.
+            concurrency: number of jobs at the same time.
+            on_error: "release" (retry later) or "bury", or a function that returns one of them.
+            retry: pause before the first retry. It doubles with every failure, up to an hour.
+            max_failures: bury a job without a dead letter after this many failures; None: never.
+            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            on_lost: called with a job whose reservation was lost while it was handled.
+
+        Examples:
+            >>> def send(job):
+            ...     print(job.body)
+            ...     worker.stop()
+            >>> put = client.tube("mail").put("welcome")
+            >>> worker = client.worker("mail", handle=send, concurrency=4)
+            >>> worker.run()
+            welcome
+        """
+        return SyncWorker(
+            self._portal,
+            self._inner.worker(
+                *tubes,
+                handle=in_thread(SyncJob, self._portal, handle),
+                concurrency=concurrency,
+                on_error=on_error,
+                retry=retry,
+                max_failures=max_failures,
+                max_run_time=max_run_time,
+                on_lost=on_lost,
+            ),
+        )
+
+    def pool(self, name: str) -> SyncPool:
+        """Return a pool of tasks.
+
+        Examples:
+            >>> client.pool("imports").put(["customers", "orders"])
+            TasksPut(pool='imports', added=2, ...)
+        """
+        return SyncPool(self._portal, self._inner.pool(name))
+
+    def runner(
+        self,
+        pool: str,
+        *,
+        concurrency: int = 1,
+        ttl: Length = "30s",
+        name: str | None = None,
+        retry: Length = "1s",
+        tick: Length = "1s",
+        max_failures: int | None = MAX_FAILURES,
+        max_run_time: Length | None = None,
+        on_error: Callable[[Task | None, Exception], object] | None = None,
+    ) -> SyncRunner:
+        """Return a runner, which gets its share of a pool's tasks and calls a function with each.
+
+        Args:
+            pool: name of the pool.
+            concurrency: number of tasks at the same time.
+            ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
+            name: name of its session.
+            retry: pause before the first retry of a task. It doubles with every failure, up to 5 minutes.
+            tick: how often the runner asks for more tasks while it is working.
+            max_failures: give a task up after this many failures, unless the task has its own limit;
+                None: never.
+            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            on_error: called with a task and the exception it raised, or with None and an error of the
+                cluster.
+
+        Examples:
+            >>> counts = client.pool("imports").put(["orders"])
+            >>> runner = client.runner("imports", concurrency=4)
+            >>> @runner.task
+            ... def load(task):
+            ...     print(task.id)
+            ...     runner.stop()
+            >>> runner.run()
+            orders
+        """
+        return SyncRunner(
+            self._portal,
+            self._inner.runner(
+                pool,
+                concurrency=concurrency,
+                ttl=ttl,
+                name=name,
+                retry=retry,
+                tick=tick,
+                max_failures=max_failures,
+                max_run_time=max_run_time,
+                on_error=on_error,
+            ),
+        )
+
+    def election(
+        self,
+        group: str,
+        *,
+        name: str | None = None,
+        ttl: Length = "10s",
+        on_elected: Callable[[int], object] | None = None,
+        on_deposed: Callable[[int], object] | None = None,
+    ) -> SyncElection:
+        """Return the election of a group, to read the leader or to become a candidate.
+
+        Args:
+            group: name of the group.
+            name: name of this candidate's session, shown to those who read the leader.
+            ttl: if the leader dies, there is no leader for this time.
+            on_elected: called with the fencing token when this candidate becomes the leader.
+            on_deposed: called with the fencing token when its leadership ends, for any reason.
+
+        Examples:
+            >>> def lead(leadership):
+            ...     print("leading", leadership.group)
+            >>> client.election("scheduler", name="web-1").run(lead)
+            leading scheduler
+        """
+        return SyncElection(
+            self._portal,
+            self._inner.election(
+                group, name=name, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
+            ),
+        )
+
+    def open_session(
+        self,
+        *,
+        ttl_ms: int,
+        name: str | None = None,
+        meta: Mapping[str, object] | None = None,
+        timeout_ms: int | None = None,
+    ) -> OpenedSession:
+        """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000, name="importer")
+            >>> opened.expires_in_ms
+            60000
+        """
+        return self._portal.run(
+            self._inner.open_session(ttl_ms=ttl_ms, name=name, meta=meta, timeout_ms=timeout_ms)
+        )
+
+    def keepalive(
+        self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> RenewedSession:
+        """Renew a session for its whole TTL.
+
+        Raises:
+            Refused: `session_expired` or `session_not_found`: everything it held is lost.
+                `revoked`: nothing was renewed, because the session must release `grants` first.
+
+        Examples:
+            >>> renewed = client.keepalive(session.id)
+            >>> renewed.expires_in_ms
+            10000
+        """
+        return self._portal.run(
+            self._inner.keepalive(session, timeout_ms=timeout_ms, policy=policy)
+        )
+
+    def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
+        """Close a session. The cluster releases everything it holds immediately.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.close_session(opened.session)
+        """
+        self._portal.run(self._inner.close_session(session, timeout_ms=timeout_ms))
+
+    def revoke_session(
+        self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
+    ) -> RevokeStatus:
+        """Make the client of a session stop and close it; it cannot be renewed any more.
+
+        The other arguments are those of `revoke`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.revoke_session(opened.session, force=True)
+            RevokeStatus(ended=True, ends_within_ms=0, holders=[...])
+        """
+        return self._portal.run(
+            self._inner.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
+        )
+
+    def acquire(
+        self,
+        session: str,
+        name: str,
+        *,
+        wait_ms: int = 0,
+        is_shared: bool = False,
+        priority: int = 0,
+        timeout_ms: int | None = None,
+    ) -> LockGranted:
+        """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
+
+        Raises:
+            Refused: `lock_held` with the holder, or `session_expired`.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> client.acquire(opened.session, "orders", wait_ms=5_000)
+            LockGranted(name='orders', session=..., token=..., mode='exclusive')
+        """
+        return self._portal.run(
+            self._inner.acquire(
+                session,
+                name,
+                wait_ms=wait_ms,
+                is_shared=is_shared,
+                priority=priority,
+                timeout_ms=timeout_ms,
+            )
+        )
+
+    def release(
+        self, session: str, name: str, token: int, *, timeout_ms: int | None = None
+    ) -> None:
+        """Release a lock acquired by `acquire`.
+
+        Raises:
+            Refused: `stale_token` or `not_holder`: the session does not hold it with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.release(opened.session, "orders", grant.token)
+        """
+        self._portal.run(self._inner.release(session, name, token, timeout_ms=timeout_ms))
+
+    def revoke(
+        self,
+        name: str,
+        token: int | None = None,
+        *,
+        reason: str | None = None,
+        force: bool = False,
+        wait_ms: int = 0,
+    ) -> RevokeStatus:
+        """Make the holders of a lock stop and release it. If they do not, their sessions expire.
+
+        Args:
+            token: only this grant; by default, all.
+            reason: shown to the holder.
+            force: take the lock at once. The holder may still be working, so there can be two.
+            wait_ms: how long to wait for the end of the grants.
+
+        Raises:
+            StaleToken: the lock is held, but not with this token.
+
+        Examples:
+            >>> opened = client.open_session(ttl_ms=60_000)
+            >>> grant = client.acquire(opened.session, "orders")
+            >>> client.revoke("orders", reason="deploy 812")
+            RevokeStatus(ended=False, ends_within_ms=..., holders=[...])
+        """
+        return self._portal.run(
+            self._inner.revoke(name, token, reason=reason, force=force, wait_ms=wait_ms)
+        )
+
+    def check(self, name: str, token: int, *, timeout_ms: int | None = None) -> TokenChecked:
+        """Return whether a fencing token belongs to a current grant of the lock.
+
+        Examples:
+            >>> with session.lock("orders") as lock:
+            ...     client.check("orders", lock.token)
+            TokenChecked(valid=True, current_token=...)
+        """
+        return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
+
+    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
+
+        Examples:
+            >>> client.lock("orders")
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
+
+    def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
+        """Return the state of the cluster, as the responding node sees it.
+
+        Examples:
+            >>> state = client.cluster()
+            >>> state.leader
+            'n1'
+        """
+        return self._portal.run(self._inner.cluster(timeout_ms=timeout_ms))
+
+    def transfer(self, to: str | None = None, *, timeout_ms: int | None = None) -> LeaderView:
+        """Transfer the leadership to a node, or to the most suitable one.
+
+        Raises:
+            NodeNotFound: the cluster has no such node.
+
+        Examples:
+            >>> client.transfer("n1")
+            LeaderView(leader='n1', term=...)
+        """
+        return self._portal.run(self._inner.transfer(to, timeout_ms=timeout_ms))
+
+    def explain(
+        self, session: str, want: str | None = None, *, timeout_ms: int | None = None
+    ) -> Explained:
+        """Explain why a session has to wait: who blocks it, since when, and what would help.
+
+        Args:
+            session: id of the session.
+            want: a path such as `/locks/orders`; by default, everything the session waits for.
+
+        Examples:
+            >>> with client.session(name="importer") as other, other.lock("orders"):
+            ...     client.explain(session.id, "/locks/orders")
+            Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
+        """
+        return self._portal.run(self._inner.explain(session, want, timeout_ms=timeout_ms))
+
+    def batch(
+        self,
+        commands: Iterable[Mapping[str, object]],
+        *,
+        atomic: bool = False,
+        timeout_ms: int | None = None,
+    ) -> list[BatchResult]:
+        """Run several commands in one step.
+
+        Args:
+            commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
+                fields of the request body next to `call`.
+            atomic: run either all commands or none.
+
+        Returns:
+            the response to each command, in the same order.
+
+        Raises:
+            BatchRefused: the batch is atomic, and a command was refused.
+
+        Examples:
+            >>> puts = [{"call": "POST /v1/tubes/mail/jobs", "body": to} for to in ("ann", "bob")]
+            >>> [result.status for result in client.batch(puts)]
+            [201, 201]
+        """
+        return self._portal.run(self._inner.batch(commands, atomic=atomic, timeout_ms=timeout_ms))
+
+    def watch(
+        self,
+        *paths: str,
+        session: str | None = None,
+        after: int | None = None,
+        silent_ms: int = 12_000,
+    ) -> Generator[WatchItem, None, None]:
+        """Yield events as they happen. After a failure, the watch continues at another node.
+
+        Args:
+            paths: yield only events of these paths, such as `/locks/orders`. A path that ends with `/`
+                or `*` is a prefix, such as `/locks/` or `/locks/ord*`.
+            session: yield only events of this session.
+            after: log position after which to start; by default, now.
+            silent_ms: time without data after which the connection counts as broken. Nodes send a
+                comment every 5 s.
+
+        Yields:
+            `Event`, or `Resync` if events were lost, as after a restore: then read the current state
+            again.
+
+        Raises:
+            Refused: the request is invalid.
+
+        Examples:
+            >>> token = session.lock("orders").acquire()
+            >>> for event in client.watch("/locks/", after=0):
+            ...     print(event.what, event.path)
+            ...     break
+            granted /locks/orders
+        """
+        return self._portal.each(
+            self._inner.watch(*paths, session=session, after=after, silent_ms=silent_ms)
+        )
+
+    def call(
+        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
+    ) -> Response:
+        """Send any request, and repeat it after failures if that is safe.
+
+        Args:
+            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
+            timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
+            policy: retry policy of this call, instead of the client's.
+
+        Examples:
+            >>> response = client.call(Request("GET", "/v1/locks?prefix=orders"))
+            >>> response.body["locks"]
+            []
+        """
+        return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
+
+
 class SyncSemaphore(Handle):
     """A semaphore: its limit, holders and waiters.
 
     Examples:
         >>> client.semaphore("gpus").set_limit(4)
-        {'name': 'gpus', 'limit': 4, ...}
+        SemaphoreSet(name='gpus', limit=4, ...)
     """
 
     _inner: Semaphore
@@ -1163,16 +1292,16 @@ class SyncSemaphore(Handle):
         """Its name."""
         return self._inner.name
 
-    def set_limit(self, limit: int) -> dict[str, Any]:
+    def set_limit(self, limit: int) -> SemaphoreSet:
         """Create the semaphore, or change its limit. Current holders keep their units.
 
         Examples:
             >>> client.semaphore("gpus").set_limit(4)
-            {'name': 'gpus', 'limit': 4, ...}
+            SemaphoreSet(name='gpus', limit=4, ...)
         """
         return self._portal.run(self._inner.set_limit(limit))
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> SemaphoreView:
         """Return the limit, holders and waiters.
 
         Raises:
@@ -1181,7 +1310,7 @@ class SyncSemaphore(Handle):
         Examples:
             >>> settings = client.semaphore("gpus").set_limit(4)
             >>> client.semaphore("gpus").show()
-            {'name': 'gpus', 'limit': 4, ...'holders': [], ...}
+            SemaphoreView(name='gpus', limit=4, ...holders=[], ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1204,7 +1333,7 @@ class SyncResource(Handle):
     Examples:
         >>> offer = session.issue("printers", "floor-1")
         >>> client.resource("printers").show()
-        {...'floor-1'...}
+        ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
     """
 
     _inner: Resource
@@ -1214,13 +1343,13 @@ class SyncResource(Handle):
         """Its name."""
         return self._inner.name
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> ResourceView:
         """Return the tickets, their holders, and the waiters.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
             >>> client.resource("printers").show()
-            {...'floor-1'...}
+            ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1251,7 +1380,7 @@ class SyncFifo(Handle):
         done_timeout: Length | None = None,
         unused_destroy_timeout: Length | None = None,
         allow_overrides: bool | None = None,
-    ) -> dict[str, Any]:
+    ) -> FifoCreated:
         """Create the queue. If it exists with the same settings, this has no effect.
 
         Args:
@@ -1266,7 +1395,7 @@ class SyncFifo(Handle):
 
         Examples:
             >>> client.fifo("checkout").create(done_timeout="2m")
-            {...'done_timeout_ms': 120000, ...}
+            FifoCreated(...done_timeout_ms=120000, ...)
         """
         return self._portal.run(
             self._inner.create(
@@ -1278,7 +1407,7 @@ class SyncFifo(Handle):
             )
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> FifoView:
         """Return the settings and the first page of the queue.
 
         Raises:
@@ -1287,7 +1416,7 @@ class SyncFifo(Handle):
         Examples:
             >>> settings = client.fifo("checkout").create()
             >>> client.fifo("checkout").show()
-            {'fifo': 'checkout', ...}
+            FifoView(fifo='checkout', ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1327,7 +1456,7 @@ class SyncTurn(SyncAcquirable):
         >>> settings = client.fifo("checkout").create()
         >>> with client.fifo("checkout").turn() as turn:
         ...     turn.status()
-        {...'state': 'accepted', ...}
+        FifoTicketView(...state='accepted', ...)
     """
 
     _inner: Turn
@@ -1337,14 +1466,14 @@ class SyncTurn(SyncAcquirable):
         """Id of the ticket; empty before the client joins the queue."""
         return self._inner.ticket
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> FifoTicketView:
         """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
 
         Examples:
             >>> settings = client.fifo("checkout").create()
             >>> with client.fifo("checkout").turn() as turn:
             ...     turn.status()
-            {...'state': 'accepted', ...}
+            FifoTicketView(...state='accepted', ...)
         """
         return self._portal.run(self._inner.status())
 
@@ -1354,7 +1483,7 @@ class SyncRoom(Handle):
 
     Examples:
         >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-        {...'window_size': 100, ...}
+        RoomSet(room='sale', window_size=100, ...)
     """
 
     _inner: Room
@@ -1364,9 +1493,7 @@ class SyncRoom(Handle):
         """Its name."""
         return self._inner.name
 
-    def set(
-        self, *, window_size: int, window_interval: Length, active_windows: int
-    ) -> dict[str, Any]:
+    def set(self, *, window_size: int, window_interval: Length, active_windows: int) -> RoomSet:
         """Create the room, or change its settings.
 
         Args:
@@ -1376,7 +1503,7 @@ class SyncRoom(Handle):
 
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
-            {...'window_size': 100, ...}
+            RoomSet(room='sale', window_size=100, ...)
         """
         return self._portal.run(
             self._inner.set(
@@ -1386,7 +1513,7 @@ class SyncRoom(Handle):
             )
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> RoomView:
         """Return the settings and counters.
 
         Raises:
@@ -1396,7 +1523,7 @@ class SyncRoom(Handle):
             >>> room = client.room("sale")
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> room.show()
-            {'room': 'sale', ...}
+            RoomView(room='sale', ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1418,7 +1545,7 @@ class SyncRoom(Handle):
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = room.join()
             >>> place.standing
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return SyncPlace(self._portal, self._portal.run(self._inner.join()))
 
@@ -1431,7 +1558,7 @@ class SyncRoom(Handle):
             >>> place = room.join()
             >>> cookie = place.token
             >>> room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return SyncPlace(self._portal, self._inner.place(token))
 
@@ -1444,7 +1571,7 @@ class SyncPlace(Handle):
         >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
         >>> place = room.join()
         >>> place.standing
-        PlaceStatus(position=1, ...)
+        PlaceView(position=1, ...)
     """
 
     _inner: Place
@@ -1455,11 +1582,11 @@ class SyncPlace(Handle):
         return self._inner.token
 
     @property
-    def standing(self) -> PlaceStatus | None:
+    def standing(self) -> PlaceView | None:
         """The last known status; None if it was never read."""
         return self._inner.standing
 
-    def status(self) -> PlaceStatus:
+    def status(self) -> PlaceView:
         """Read the status.
 
         Raises:
@@ -1471,11 +1598,11 @@ class SyncPlace(Handle):
             >>> place = room.join()
             >>> cookie = place.token
             >>> room.place(cookie).status()
-            PlaceStatus(position=1, ...)
+            PlaceView(position=1, ...)
         """
         return self._portal.run(self._inner.status())
 
-    def until_active(self, *, wait: Length | None = None) -> PlaceStatus:
+    def until_active(self, *, wait: Length | None = None) -> PlaceView:
         """Wait until the place is active.
 
         Raises:
@@ -1487,7 +1614,7 @@ class SyncPlace(Handle):
             >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
             >>> place = room.join()
             >>> place.until_active(wait="10m")
-            PlaceStatus(position=1, status='active', ahead=0, eta_ms=0)
+            PlaceView(position=1, status='active', ahead=0, eta_ms=0)
         """
         return self._portal.run(self._inner.until_active(wait=wait))
 
@@ -1497,7 +1624,7 @@ class SyncTube(TubeMixin):
 
     Examples:
         >>> client.tube("mail").put("welcome")
-        PutJob(job=..., tube='mail', state='ready')
+        JobPut(job=..., tube='mail', state='ready')
     """
 
     _inner: Tube
@@ -1517,7 +1644,7 @@ class SyncTube(TubeMixin):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
-    ) -> PutJob:
+    ) -> JobPut:
         """Put a job.
 
         Args:
@@ -1535,7 +1662,7 @@ class SyncTube(TubeMixin):
 
         Examples:
             >>> client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
-            PutJob(job=..., tube='mail', state='delayed')
+            JobPut(job=..., tube='mail', state='delayed')
         """
         return self._portal.run(
             self._inner.put(
@@ -1578,13 +1705,13 @@ class SyncTube(TubeMixin):
             SyncJob, lambda: self._inner.reserve(wait=wait, limit=limit, on_state=on_state)
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> TubeView:
         """Return the number of jobs in each state.
 
         Examples:
             >>> put = client.tube("mail").put("welcome")
             >>> client.tube("mail").show()
-            {...'ready': 1, ...}
+            TubeView(tube='mail', ready=1, ...)
         """
         return self._portal.run(self._inner.show())
 
@@ -1623,22 +1750,6 @@ class SyncTube(TubeMixin):
             1
         """
         return self._portal.run(self._inner.kick(most))
-
-
-class SyncAttempt(SyncHeld):
-    """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
-
-    _inner: Attempt
-
-    @property
-    def attempt(self) -> int:
-        """Number of this attempt, starting at 1."""
-        return self._inner.attempt
-
-    @property
-    def failures(self) -> int:
-        """Number of earlier attempts that failed."""
-        return self._inner.failures
 
 
 class SyncJob(JobMixin, SyncAttempt):
@@ -1811,7 +1922,7 @@ class SyncPool(Handle):
 
     Examples:
         >>> client.pool("imports").put(["customers", "orders"])
-        {'pool': 'imports', 'added': 2, ...}
+        TasksPut(pool='imports', added=2, ...)
     """
 
     _inner: Pool
@@ -1828,7 +1939,7 @@ class SyncPool(Handle):
         replace: bool = False,
         cap: int | None = None,
         give_back: bool | None = None,
-    ) -> dict[str, Any]:
+    ) -> TasksPut:
         """Add or update tasks.
 
         Args:
@@ -1841,13 +1952,13 @@ class SyncPool(Handle):
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
             >>> client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
-            {'pool': 'reports', 'added': 1, ...}
+            TasksPut(pool='reports', added=1, ...)
         """
         return self._portal.run(
             self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back)
         )
 
-    def show(self) -> dict[str, Any]:
+    def show(self) -> PoolView:
         """Return the pool, its workers and the first page of its tasks.
 
         Raises:
@@ -1856,11 +1967,11 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").show()
-            {...'task_count': 1, ...}
+            PoolView(...task_count=1, ...)
         """
         return self._portal.run(self._inner.show())
 
-    def task(self, task: str) -> dict[str, Any]:
+    def task(self, task: str) -> TaskView:
         """Return one task.
 
         Raises:
@@ -1869,11 +1980,11 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").task("sales")
-            {...'id': 'sales', ...}
+            TaskView(id='sales', state='scheduled', ...)
         """
         return self._portal.run(self._inner.task(task))
 
-    def run(self, task: str) -> dict[str, Any]:
+    def run(self, task: str) -> TaskRan:
         """Run a scheduled task now. Its schedule does not change.
 
         Raises:
@@ -1882,7 +1993,7 @@ class SyncPool(Handle):
         Examples:
             >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
             >>> client.pool("reports").run("sales")
-            {...'started'...}
+            TaskRan(run='started')
         """
         return self._portal.run(self._inner.run(task))
 
@@ -1969,6 +2080,8 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
         """
         self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
 
+    _task_class = SyncTask
+
 
 class SyncElection(SyncService):
     """The election of a group: read the leader, or become a candidate.
@@ -2002,7 +2115,7 @@ class SyncElection(SyncService):
 
         Args:
             lead: a function that is called with the leadership. When the leader is deposed or should
-                stop, `demand()` and `token` of the leadership raise `LockLost`, and a coroutine function
+                stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
             signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
             grace: time that a function in a thread has after a signal.
@@ -2023,92 +2136,3 @@ class SyncElection(SyncService):
             signals,
             grace,
         )
-
-
-class SyncTask(SyncAttempt):
-    """An attempt at a task.
-
-    Examples:
-        >>> counts = client.pool("imports").put([{"id": "orders", "data": "s3://in/7"}])
-        >>> runner = client.runner("imports")
-        >>> @runner.task
-        ... def load(task):
-        ...     print(task.id, task.data, task.attempt)
-        ...     runner.stop()
-        >>> runner.run()
-        orders s3://in/7 1
-    """
-
-    _inner: Task
-
-    @property
-    def id(self) -> str:
-        """Id of the task."""
-        return self._inner.id
-
-    @property
-    def pool(self) -> str:
-        """Name of its pool."""
-        return self._inner.pool
-
-    @property
-    def session(self) -> SyncSession:
-        """The session that holds the task."""
-        return SyncSession(self._portal, self._inner.session)
-
-    @property
-    def data(self) -> Any:
-        """Data of the task."""
-        return self._inner.data
-
-    @property
-    def slot_ms(self) -> int | None:
-        """Scheduled time in ms since 1970, or None if the task has no schedule."""
-        return self._inner.slot_ms
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
-        return self._inner.is_exclusive
-
-    def done(self) -> None:
-        """Finish the task.
-
-        Examples:
-            >>> counts = client.pool("imports").put(["orders"])
-            >>> runner = client.runner("imports")
-            >>> @runner.task
-            ... def load(task):
-            ...     runner.stop()
-            ...     task.done()
-            ...     print(task.state)
-            >>> runner.run()
-            free
-        """
-        self._portal.run(self._inner.done())
-
-    def release(
-        self, *, delay: Length = 0, error: BaseException | None = None, final: bool = False
-    ) -> None:
-        """Release the task for another attempt, by any runner.
-
-        Args:
-            delay: time until the next attempt.
-            error: the error if the attempt has failed. It is counted and shown.
-            final: with an error: no further attempt, until the task is run manually or put again.
-
-        Examples:
-            >>> counts = client.pool("imports").put(["orders"])
-            >>> runner = client.runner("imports")
-            >>> @runner.task
-            ... def load(task):
-            ...     runner.stop()
-            ...     task.release(delay="10m")
-            >>> runner.run()
-            >>> client.pool("imports").task("orders")
-            {...'id': 'orders', ...}
-        """
-        self._portal.run(self._inner.release(delay=delay, error=error, final=final))
-
-
-RunnerMixin._task_class = SyncTask
