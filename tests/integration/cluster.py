@@ -4,7 +4,7 @@ Each node keeps its ports while it is down. Connections between nodes can pass t
 then the nodes get the addresses of the proxy in `connect_to`.
 
 The tests of a module share a cluster, because starting one takes longer than most tests. Each test
-begins with `make_whole`.
+begins with `repair`.
 """
 
 from __future__ import annotations
@@ -246,7 +246,7 @@ class Cluster(LocalCluster):
         await self.start(name)
         await self.until_ready(*self.members)
 
-    async def make_whole(self) -> None:
+    async def repair(self) -> None:
         """Repair all links, start all nodes, and wait until they are ready with one leader."""
         if self.network is not None:
             await self.network.repair_all()

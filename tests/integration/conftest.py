@@ -40,5 +40,5 @@ async def running(
 @pytest_asyncio.fixture(loop_scope="module")
 async def cluster(running: Cluster) -> Cluster:
     """Return the cluster of the module when it is healthy."""
-    await running.make_whole()
+    await running.repair()
     return running

@@ -506,10 +506,10 @@ async def measure(rounds: int, seed: int) -> str:
             rows = []
             for name, fault in FAULTS.items():
                 for shell in SHELLS:
-                    await cluster.make_whole()
+                    await cluster.repair()
                     rows.append(_row(name, shell, await fault(cluster, shell)))
                     print(rows[-1], file=sys.stderr)
-            await cluster.make_whole()
+            await cluster.repair()
             margin_rows = []
             for name, brings in MARGIN_FAULTS.items():
                 for shell in SHELLS:

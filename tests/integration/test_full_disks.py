@@ -62,4 +62,4 @@ async def test_a_node_starts_after_a_snapshot_has_filled_its_disk(folder: Path) 
         await cluster.kill("n1")
         with pytest.raises(OSError, match="No space left"):
             (folder / "n1" / "snapshot-9-1.dump.tmp").write_bytes(bytes(32 << 20))
-        await cluster.make_whole()
+        await cluster.repair()

@@ -48,7 +48,7 @@ async def test_a_leader_without_peers_returns_no_stale_data(
     numbers = itertools.count(1)
 
     async def attempt() -> bool:
-        await cluster.make_whole()
+        await cluster.repair()
         return await _is_caught_alone(cluster, f"alone/{next(numbers)}")
 
     await repeated(3, attempt)
@@ -142,7 +142,7 @@ async def test_a_disconnected_follower_does_not_depose_the_leader(cluster: Clust
     """It cannot start a new term alone, and its return has no effect."""
 
     async def attempt() -> bool:
-        await cluster.make_whole()
+        await cluster.repair()
         leader, (away, other) = await cluster.roles()
         before = await cluster.see(leader)
         await cluster.network.cut(*cluster.links_of(away))
@@ -205,7 +205,7 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
     lock = f"one way {way}"
 
     async def attempt() -> bool:
-        await cluster.make_whole()
+        await cluster.repair()
         leader, (half, other) = await cluster.roles()
         before = await cluster.see(leader)
         pair = (half, leader) if way == "to the leader" else (leader, half)
@@ -231,7 +231,7 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
     """Leader and a follower are disconnected, and the third node is connected to both."""
 
     async def attempt() -> bool:
-        await cluster.make_whole()
+        await cluster.repair()
         leader, (apart, bridge) = await cluster.roles()
         before = await cluster.see(leader)
         await cluster.cut(leader, apart)

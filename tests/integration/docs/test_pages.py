@@ -63,7 +63,7 @@ async def test_the_examples_of_a_page_work(
     page: str, cluster: Cluster, forker: Forker, tmp_path: Path
 ) -> None:
     """In order. The output must match the page."""
-    await cluster.make_whole()
+    await cluster.repair()
     await end_all_sessions(cluster)
     place = place_of(cluster)
     folder = tmp_path / re.sub(r"\W", "-", page)
@@ -89,7 +89,7 @@ async def test_the_examples_of_a_page_work(
 
 async def test_all_metrics_are_documented(cluster: Cluster) -> None:
     """And all documented ones exist."""
-    await cluster.make_whole()
+    await cluster.repair()
     async with aiohttp.ClientSession() as http:
         url = f"{cluster.members[NAMES[0]].url}/metrics"
         async with http.get(url) as response:

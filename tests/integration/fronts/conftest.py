@@ -25,5 +25,5 @@ async def running(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Fro
 @pytest_asyncio.fixture(loop_scope="session")
 async def cluster(running: FrontCluster) -> FrontCluster:
     """Return the cluster when all nodes are ready."""
-    await running.make_whole()
+    await running.repair()
     return running

@@ -106,7 +106,7 @@ async def test_places_survive_the_death_of_the_leader(
         during = await asyncio.gather(*(queue.join(survivors[place % 2]) for place in range(10)))
         tokens = [*before, *await asyncio.gather(*joining), *during]
         assert sorted(map(position, tokens)) == list(range(1, 24))
-        await cluster.make_whole()
+        await cluster.repair()
         assert await queue.status(leader, before[0]) in {"active", "expired"}
         # There is one step per interval.
         reply = await cluster.get(leader, ROOM)

@@ -21,7 +21,7 @@ async def test_all_nodes_have_all_fronts(cluster: FrontCluster) -> None:
             await writer.wait_closed()
     victim = await cluster.leader()
     await cluster.kill(victim)
-    await cluster.make_whole()
+    await cluster.repair()
     for front in MODULES:
         _, writer = await asyncio.open_connection(*cluster.at(victim, front))
         writer.close()

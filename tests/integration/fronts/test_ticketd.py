@@ -139,7 +139,7 @@ async def test_clients_notice_no_death_of_the_leader(cluster: FrontCluster) -> N
             for own in range(6):
                 group.create_task(issue(nodes[others[own % 2]], str(own), after=5))
             group.create_task(kill())
-        await cluster.make_whole()
+        await cluster.repair()
         other = await nodes[leader].open("other")
         for node in nodes.values():
             found = await node.good("GET", "/dump/resources/kept.t")

@@ -193,6 +193,6 @@ def module(name: str, *arguments: str) -> Sequence[str]:
 @contextlib.asynccontextmanager
 async def running(cluster: Cluster, recipe: str, folder: Path) -> AsyncIterator[Programs]:
     """Run programs of a recipe with a healthy cluster."""
-    await cluster.make_whole()
+    await cluster.repair()
     async with Programs(cluster, recipe, folder) as programs:
         yield programs

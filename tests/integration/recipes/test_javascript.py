@@ -122,14 +122,14 @@ async def js(
     request: pytest.FixtureRequest, cluster: Cluster, runtime: Script
 ) -> AsyncIterator[Script]:
     """Run scripts with the variables of `SET_UP`. Both clients start at the node n1."""
-    await cluster.make_whole()
+    await cluster.repair()
     digest = hashlib.sha256(b"secret").hexdigest()
     variables = (
         f"name = 'app/{request.node.name}'; rootToken = '{ROOT_TOKEN}'; digest = '{digest}';"
     )
     assert await runtime(variables + SET_UP) is None
     yield runtime
-    await cluster.make_whole()
+    await cluster.repair()
     assert await runtime("await client.close(); await root.close()") is None
 
 
