@@ -13,7 +13,7 @@ from typing import Any
 
 # CPython checks for signals after these: the start of a Python function, the call of a C function, and the
 # next iteration of a loop. It does not check when a Python function returns.
-LOOKING = frozenset({"call", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "JUMP_BACKWARD"})
+SIGNAL_CHECKS = frozenset({"call", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "JUMP_BACKWARD"})
 
 
 class SignalError(BaseException):
@@ -39,19 +39,21 @@ def interrupt_each_step(do: Callable[[], object], *, real: bool) -> Iterator[int
 def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
     """Call a function and raise an exception at one of its steps; return False if it has fewer steps."""
     left = step
+    was_raised = False
     before = "return"
 
     def trace(frame: FrameType, event: str, argument: Any) -> Callable[..., Any] | None:
-        nonlocal left, before
+        nonlocal left, before, was_raised
         frame.f_trace_opcodes = True
         if event != "opcode":
             if event in {"call", "return"}:
                 before = event
             return trace
-        is_step = not real or before in LOOKING
+        is_step = not real or before in SIGNAL_CHECKS
         before = dis.opname[frame.f_code.co_code[frame.f_lasti]]
         if is_step:
             if left == 0:
+                was_raised = True
                 raise SignalError(f"step {step}: {frame.f_code.co_qualname}, line {frame.f_lineno}")
             left -= 1
         return trace
@@ -61,7 +63,8 @@ def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
     try:
         do()
     except SignalError:
-        return True
+        pass
     finally:
         sys.settrace(tracing)
-    return False
+    # Also if it did not arrive here: Python ignores exceptions in finalizers, which may run at any step.
+    return was_raised

@@ -94,8 +94,23 @@ def test_a_with_statement_releases_what_it_acquires(
         until(lambda: not held_by(client, session), step)
         steps += 1
     # The number varies with the timing of the two threads.
-    assert steps > 20
+    assert steps > 40
     assert entered > 10
+
+
+def test_a_finalizer_does_not_end_the_search() -> None:
+    """The garbage collector may run one at any step, and Python ignores its exception."""
+
+    class Garbage:
+        def __del__(self) -> None:
+            len("")
+
+    def use() -> None:
+        Garbage()
+        for _ in range(10):
+            len("")
+
+    assert len(list(interrupt_each_step(use, real=True))) > 10
 
 
 def test_a_lock_is_released_after_an_exception_before_any_instruction(
