@@ -134,7 +134,7 @@ class Nodes(Network):
             journal = Journal.open(disk, segment_bytes=1 << 16, on_used=identity.learn_segment)
             add_founders(journal, founders_of(self.names, "disk of "))
             journal.sync()
-            journal._destroy()
+            journal.close()
         self.admissions[name] = Admission(identity, (b"secret",))
 
         def wake() -> None:

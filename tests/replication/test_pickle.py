@@ -287,7 +287,7 @@ def open_everything(disk: Disk) -> None:
         Identity.open(disk, cluster="test", node="a", fresh_unique="x")
 
     def journal() -> None:
-        Journal.open(disk, segment_bytes=1 << 16)._destroy()
+        Journal.open(disk, segment_bytes=1 << 16).close()
 
     def snapshots() -> None:
         store = SnapshotStore(disk)

@@ -78,12 +78,12 @@ def test_a_new_journal_is_vacant(restart: Restart) -> None:
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (0, None)
     assert (journal.dirty, journal.hard_state_changed) == (False, False)
     assert journal.getRaftCommitIndex() == 1
-    journal._destroy()
+    journal.close()
     journal = Journal.open(restart())
     assert journal.vacant
     journal.setCurrentTerm(1, None)
     assert not journal.vacant
-    journal._destroy()
+    journal.close()
 
 
 def test_synced_data_survives_a_restart(restart: Restart) -> None:
@@ -103,7 +103,7 @@ def test_synced_data_survives_a_restart(restart: Restart) -> None:
     expected = [(b"one", 1, 0), (b"", 2, 3), (bytes(100_000), 3, 3)]
     assert journal[:] == expected
     size_bytes = journal.size_bytes
-    journal._destroy()
+    journal.close()
     journal = Journal.open(restart())
     assert journal[:] == expected
     assert journal[-1] == expected[-1]
@@ -111,7 +111,7 @@ def test_synced_data_survives_a_restart(restart: Restart) -> None:
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (3, "node-é")
     assert journal.size_bytes == size_bytes > 100_000
     assert journal.synced_index == 3
-    journal._destroy()
+    journal.close()
 
 
 def test_nothing_is_written_before_sync() -> None:
@@ -141,11 +141,11 @@ def test_cuts_and_compactions_survive(restart: Restart) -> None:
     journal.sync()
     assert indexes(journal) == list(range(13, 41))
     terms = [entry[2] for entry in journal[:]]
-    journal._destroy()
+    journal.close()
     journal = open_small(restart())
     assert indexes(journal) == list(range(13, 41))
     assert [entry[2] for entry in journal[:]] == terms == [1] * 8 + [2] * 20
-    journal._destroy()
+    journal.close()
 
 
 def test_a_clear_begins_anew(restart: Restart) -> None:
@@ -158,10 +158,10 @@ def test_a_clear_begins_anew(restart: Restart) -> None:
     journal.add(b"last", 100, 1)
     journal.sync()
     fill(journal, 101, 103)
-    journal._destroy()
+    journal.close()
     journal = open_small(restart())
     assert indexes(journal) == list(range(99, 104))
-    journal._destroy()
+    journal.close()
 
 
 def test_old_segments_go_once_their_entries_are_compacted(restart: Restart) -> None:
@@ -175,10 +175,10 @@ def test_old_segments_go_once_their_entries_are_compacted(restart: Restart) -> N
     journal.sync()
     assert len(disk.names()) <= 3
     assert FIRST not in disk.names()
-    journal._destroy()
+    journal.close()
     journal = open_small(restart())
     assert indexes(journal) == list(range(96, 101))
-    journal._destroy()
+    journal.close()
 
 
 def test_a_clear_frees_the_segments_of_a_longer_log() -> None:
@@ -204,12 +204,12 @@ def test_repeated_compaction_does_not_fill_the_disk(restart: Restart) -> None:
         journal.deleteEntriesTo(len(journal) - 2)
         journal.sync()
         if turn % 10 == 0:
-            journal._destroy()
+            journal.close()
             disk = restart()
             journal = open_small(disk)
             assert len(disk.names()) <= 4
     assert indexes(journal) == [301, 302]
-    journal._destroy()
+    journal.close()
 
 
 def test_size_bytes_follows_every_change() -> None:
@@ -333,8 +333,8 @@ def test_cached_data_of_a_failed_sync_is_written_again() -> None:
 def test_a_closed_journal_refuses_to_sync() -> None:
     """A late round cannot write to a closed journal."""
     journal = Journal.open(SimDisk(random.Random(0)))
-    journal._destroy()
-    journal._destroy()
+    journal.close()
+    journal.close()
     journal.setCurrentTerm(1, None)
     with pytest.raises(DiskFailed, match="closed"):
         journal.sync()
@@ -642,7 +642,7 @@ def test_other_files_in_the_directory_are_left_alone(restart: Restart) -> None:
     for name in ("snapshot-1-1.snap", "journal-old.seg", "notes"):
         disk.create(name).close()
     disk.sync_directory()
-    Journal.open(disk)._destroy()
+    Journal.open(disk).close()
     assert disk.names() == [FIRST, "journal-old.seg", "notes", "snapshot-1-1.snap"]
 
 

@@ -281,7 +281,7 @@ class Engine(Elections):
 
     def close(self) -> None:
         """Close the journal without a sync; all data that matters is already durable."""
-        self.journal._destroy()
+        self.journal.close()
 
     def read_index(self, on_ready: Callable[[int | None], None]) -> None:
         """Request the index at which a linearizable read is allowed; None if this node is not the

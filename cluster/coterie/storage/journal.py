@@ -404,7 +404,7 @@ class Journal(list["Entry"]):
             self._floor = floor
             self._emit(_INDEX.pack(_KIND_FLOOR, floor))
 
-    def _destroy(self) -> None:
+    def close(self) -> None:
         """Close without a sync: all data that matters is already durable."""
         if self._file is not None:
             self._file.close()
