@@ -127,7 +127,6 @@ class Program:
 
         async def run() -> None:
             async with self.client, asyncio.TaskGroup() as group:
-                self.client._connection._transport()._uses_channels = self.rng.random() < 0.7
                 for activity in activities:
                     group.create_task(repeat(activity))
 
@@ -135,6 +134,7 @@ class Program:
             if not task.cancelled():
                 task.result()
 
+        self.process.uses_channels = self.rng.random() < 0.7
         self.process.create_task(run()).add_done_callback(ended)
 
     async def sleep(self, most_s: float) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import itertools
 import math
+import os
 import socket
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -52,6 +53,7 @@ def deterministic(world: World) -> Iterator[None]:
         return int(self._hash)
 
     with contextlib.ExitStack() as stack:
+        stack.enter_context(patch.dict(os.environ))  # `ClientProcess` changes it.
         for target, value in {
             "os.urandom": rng.randbytes,
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
@@ -248,6 +250,7 @@ class ClientProcess(Process):
 
     Attributes:
         cut_us: nothing is delivered in either direction before this time.
+        uses_channels: False if its environment restricts the SDK to plain HTTP.
     """
 
     def __init__(self, world: World, name: str, servers: Servers) -> None:
@@ -256,8 +259,13 @@ class ClientProcess(Process):
         super().__init__(world, name, Clock(rng, min(world.plan.drift, 0.1 - world.plan.drift)))
         self.servers = servers
         self.cut_us = 0
+        self.uses_channels = True
         self._fault_share = rng.choice((0.0, 0.01, 0.04))
         self._addresses: dict[socket.socket, str] = {}
+
+    def _run(self) -> None:
+        os.environ["COTERIE_NO_CHANNEL"] = "" if self.uses_channels else "1"
+        super()._run()
 
     def arrival_us(self) -> int:
         """Return when data that is sent now arrives. Some of it is delayed for seconds."""

@@ -1,6 +1,6 @@
 """Workloads: the operations of simulated clients, and the checks of their outcomes.
 
-A workload has a *turn* or a *life*, which clients run during faults, and a *checker*. The checker receives
+A workload has a *turn* or a *live* function, which clients run during faults, and a *checker*. The checker receives
 all committed entries in order, with a state machine that never crashes, and reports violated rules.
 These rules are checked for all workloads already (timeline.py, run.py): replies agree with the log,
 repeats take effect once, waiters get an outcome, sessions end in time, tokens increase, and all nodes
