@@ -93,7 +93,7 @@ class Workload(ABC):
         suffix = arena.rng_for(self.name).getrandbits(32)
         return "/".join([self.name, f"{suffix:08x}", *map(str, parts)])
 
-    def kept(self, client: Client, ttl_ms: int) -> KeptSession:
+    def session(self, client: Client, ttl_ms: int) -> KeptSession:
         """Return a session for a client; `close_sessions` ends it."""
         self.sessions.append(KeptSession(client, ttl_ms))
         return self.sessions[-1]

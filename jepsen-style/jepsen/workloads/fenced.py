@@ -95,7 +95,7 @@ class Fenced(Workload):
     def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            kept = self.kept(client, TTL_MS)
+            kept = self.session(client, TTL_MS)
             yield self._update(client, kept, number)
             yield kept.keep()
 

@@ -54,7 +54,7 @@ class Jobs(Workload):
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
             if number % 2:
-                kept = self.kept(client, SESSION_TTL_MS)
+                kept = self.session(client, SESSION_TTL_MS)
                 yield self._work(client, kept)
                 yield kept.keep()
             else:

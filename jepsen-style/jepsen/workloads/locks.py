@@ -39,7 +39,7 @@ class Locks(Workload):
             client = links.client(number, f"{self.name}/{number}")
             # Some clients do not retry, so that there are open operations.
             retry_s = RETRY_S if number % 2 else 0.0
-            kept = self.kept(client, client.rng.choice(TTLS_MS))
+            kept = self.session(client, client.rng.choice(TTLS_MS))
             yield self._hold(client, kept, retry_s)
             yield kept.keep()
         for number in range(len(links.arena.nodes)):

@@ -44,7 +44,7 @@ class Semaphores(Workload):
     def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            kept = self.kept(client, client.rng.choice(TTLS_MS))
+            kept = self.session(client, client.rng.choice(TTLS_MS))
             yield self._use(client, kept, RETRY_S if number % 2 else 0.0)
             yield kept.keep()
         yield self._read(links.client(0, f"{self.name}/look"))

@@ -70,7 +70,7 @@ class Tasks(Workload):
         yield self._feed(links.client(0, f"{self.name}/feeder"))
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            kept = self.kept(client, client.rng.choice(TTLS_MS))
+            kept = self.session(client, client.rng.choice(TTLS_MS))
             yield self._work(client, kept)
             yield kept.keep()
         yield self._read(links.client(1, f"{self.name}/look"))
@@ -83,7 +83,7 @@ class Tasks(Workload):
             await call(client, "task.read", pool, retry_s=SETTLE_S)
             for overlap in ("skip", "buffer", "allow"):
                 await call(client, "task.remove", pool, retry_s=SETTLE_S, id=f"every-{overlap}")
-            kept = self.kept(client, 60_000)
+            kept = self.session(client, 60_000)
             for _ in range(DRAIN_TURNS_MAX):
                 session = await kept.open()
                 if session is None:

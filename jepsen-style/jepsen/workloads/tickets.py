@@ -39,12 +39,12 @@ class Tickets(Workload):
     def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.issuers):
             client = links.client(number, f"{self.name}/issuer/{number}")
-            kept = self.kept(client, ISSUER_TTL_MS)
+            kept = self.session(client, ISSUER_TTL_MS)
             yield self._issue(client, kept, number)
             yield kept.keep()
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            kept = self.kept(client, client.rng.choice(CLAIMANT_TTLS_MS))
+            kept = self.session(client, client.rng.choice(CLAIMANT_TTLS_MS))
             yield self._claim(client, kept, RETRY_S if number % 2 else 0.0)
             yield kept.keep()
         yield self._read(links.client(0, f"{self.name}/look"))

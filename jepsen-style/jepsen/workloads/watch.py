@@ -59,7 +59,7 @@ class Watch(Workload):
         yield self._poll(links.client(0, f"{self.name}/poll"), below)
         for number in range(self.clients):
             client = links.client(number, f"{self.name}/{number}")
-            kept = self.kept(client, TTL_MS)
+            kept = self.session(client, TTL_MS)
             yield self._run_client(client, kept)
             yield kept.keep()
 
