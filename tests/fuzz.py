@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import json
@@ -14,40 +15,32 @@ from pathlib import Path
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
+from structlog.testing import capture_logs
 
 from coterie.fronts.beanstalkd.parser import Parser
 from coterie.fronts.gohttp import durations, queries
-from coterie.fronts.gohttp.queries import BadEscape, unescape
-from coterie.fronts.gohttp.server import HEAD_BYTES_MAX, HEAD_LINES_MAX, GoHeads
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
 from coterie.fronts.postgres import sql, values, wire
 from coterie.fronts.sessionlock.errors import SqlError
-from coterie.gateway import rendering, replies
+from coterie.gateway import replies
 from coterie.gateway.auth.jwts import JwtIssuers
 from coterie.gateway.auth.passes import Passes, PassInvalid
 from coterie.gateway.auth.principals import ANYBODY, Principals
 from coterie.gateway.channel import messages as items
-from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, QueryReader
-from coterie.gateway.operations.route import PathReader, Read, ReadContext, Write
+from coterie.gateway.operations.parsing import ParsedRequest
+from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.machine.machine import Machine
-from coterie.net.browsers import refusal
-from coterie.net.heads import BadHead, HeadReader
 from coterie.net.websocket import BadMessage, FrameReader
 from coterie.peers.handshake import HandshakeRefused, Listener
+from coterie.testing.local_node import LocalNode
+from coterie.testing.server import QuickGateway
 from coterie.wire import commands
+from tests.gateway.test_exchange import Pipe, turns
 from tests.peers.test_handshake import NONCE_L, admission
 
-HEADS = (HeadReader(), GoHeads(bytes_max=HEAD_BYTES_MAX, fields_max=HEAD_LINES_MAX))
-ROUTER = Router(
-    (
-        route.method,
-        route.path,
-        (route, PathReader(route.path), QueryReader(route.query), BodyReader(route.body)),
-    )
-    for route in NATIVE_ROUTES
-)
+ROUTER = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
 PASSES = Passes([b"key"])
 MACHINE = Machine()
 
@@ -56,14 +49,14 @@ def api(data: bytes) -> None:
     """Parse `METHOD target body`. The log must be able to carry every command that is accepted."""
     method, target, body, *_ = (*data.split(b" ", 2), b"", b"")
     path, _, query = target.decode("ascii", "ignore").partition("?")
-    found = ROUTER.find(path).get(method.decode("ascii", "ignore"))
-    if found is None:
+    route = ROUTER.find(path).get(method.decode("ascii", "ignore"))
+    if route is None:
         return
-    route, paths, parameters, bodies = found
     is_cbor = body >= b"\x80"
     try:
-        value = bodies.read(body, replies.CBOR if is_cbor else replies.JSON)
-        request = ParsedRequest(paths.read(path), value, parameters.read(query), None, ANYBODY)
+        value = route.body_reader.read(body, replies.CBOR if is_cbor else replies.JSON)
+        names, parameters = route.path_reader.read(path), route.query_reader.read(query)
+        request = ParsedRequest(names, value, parameters, None, ANYBODY)
         if isinstance(route, Write):
             command = route.command(request)
             if route.seal is not None:
@@ -72,7 +65,7 @@ def api(data: bytes) -> None:
         elif isinstance(route, Read):
             replies.encode(route.view(ReadContext(MACHINE, 0, PASSES), request), is_cbor)
     except replies.Problem as problem:
-        rendering.of_problem(problem, is_cbor)
+        problem.response(is_cbor)
 
 
 def fields(data: bytes) -> None:
@@ -87,7 +80,7 @@ def fields(data: bytes) -> None:
         try:
             raise AssertionError(_principals().find(MACHINE.access, f"Bearer {credential}"))
         except replies.Problem as problem:
-            rendering.of_problem(problem, cbor=False)
+            problem.response(is_cbor=False)
     queries.parse(text)
     queries.atoi(text)
     queries.clean_path(text)
@@ -111,18 +104,19 @@ def _principals() -> Principals:
 
 
 def http(data: bytes) -> None:
-    """Parse a head and a chunked body, as the gateway and as Go do."""
-    for heads in HEADS:
-        end, at = heads.find(data)
-        with contextlib.suppress(BadHead, BadEscape):
-            if end < 0:
-                heads.check(data)
-                continue
-            message = heads.read(data[:end])
-            assert message.head is not None
-            refusal(message.head, ())
-            unescape(message.head.target.partition("?")[0])
-            message.feed(data[at:])
+    """Send data to a gateway. It fails neither with a response nor with an entry in its log."""
+
+    async def send() -> None:
+        pipe = Pipe(protocol := QuickGateway(LocalNode())._make_server().accept())
+        protocol.data_received(data)
+        await turns()
+        pipe.close()
+        await turns()
+        assert b'"code":"internal"' not in pipe.written
+
+    with capture_logs() as entries:
+        asyncio.run(send())
+    assert not [entry for entry in entries if entry["log_level"] == "error"]
 
 
 def websocket(data: bytes) -> None:

@@ -42,12 +42,10 @@ class Row:
 TIMERS = (
     "node/driver.py",
     "peers/transport.py",
-    "net/connection.py",
     "net/http.py",
-    "gateway/exchange.py",
+    "gateway/operations/scheduler.py",
     "gateway/events/watchers.py",
     "fronts/shared/node_client.py",
-    "fronts/gohttp/server.py",
     "telemetry/otel.py",
     "client/",
     "cli/",
@@ -56,7 +54,6 @@ TIMERS = (
 )
 WALL_CLOCKS = (
     "host/clock.py",
-    "net/dates.py",
     "telemetry/logs.py",
     "telemetry/otel.py",
     "fronts/sessionqueue.py",

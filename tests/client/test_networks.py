@@ -17,7 +17,7 @@ from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.net.connection import Connection
+from coterie.net.http import Connection
 from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy

@@ -409,7 +409,7 @@ def _get(path: str, *more: str) -> bytes:
 
 @pytest.mark.both_loops
 async def test_the_fields_of_a_response() -> None:
-    """No Server, no detected type, but a date and a length."""
+    """No detected type, but a date and a length."""
     async with _serving(_echo) as server, _dialled(server) as (reader, writer):
         writer.write(_get("/error"))
         head = (await reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
@@ -420,10 +420,15 @@ async def test_the_fields_of_a_response() -> None:
             "X-Content-Type-Options",
             "Content-Length",
             "Date",
+            "Server",
         }
         writer.write(_get("/nothing"))
         head = (await reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
-        assert {line.partition(":")[0] for line in head[1:-2]} == {"Content-Length", "Date"}
+        assert {line.partition(":")[0] for line in head[1:-2]} == {
+            "Content-Length",
+            "Date",
+            "Server",
+        }
 
 
 @pytest.mark.both_loops
@@ -607,44 +612,24 @@ async def test_above_the_limit_the_longest_idle_connection_is_closed() -> None:
                 assert (await reader.readuntil(b"/hold")).startswith(b"HTTP/1.1 200 ")
 
 
-_GET = "GET / HTTP/1.1\r\nHost: x\r\n\r\n"
-
-
 @pytest.mark.both_loops
 @pytest.mark.parametrize(
-    ("parts", "heard"),
+    "data",
     [
-        (["GET / HTTP/1.0\n\n"], ["GET "]),
-        (["GET / HTTP/1.1\n", "Host: x\n", "\n"], ["GET "]),
-        (["GET / HTTP/1.1\nHost: x\r\n\n"], ["GET "]),
-        (["BREW / HTTP/1.1\r\nHost: x\r\n\r\n"], ["BREW "]),
-        (["get /\xff?\xff HTTP/1.1\r\nHost: x\r\n\r\n"], ["get "]),
-        (["M-x / HTTP/1.1\nHost: x\nContent-Length: 3\n\na\n", "\n"], ["M-x a\n\n"]),
-        (["GET / HTTP/1.1\nHost: x\n\nPUT / HTTP/1.1\r\nHost: x\r\n\r\n"], ["GET ", "PUT "]),
-        ([_GET, "BREW / HTTP/1.1\nHost: x\n\n", _GET], ["GET ", "BREW ", "GET "]),
-        ([f"{_GET}GE", _GET[2:]], ["GET ", "GET "]),
+        b"GET / HTTP/1.0\n\n",
+        b"GET / HTTP/1.1\r\nHost: x\n\n",
+        b"GET / HTTP/1.1\nHost: x\r\n\r\n",
+        b"BREW / HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"get / HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"G\xc3\x89T / HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost: x\r\nUser-Agent: a\r\nUser-Agent: b\r\n\r\n",
     ],
 )
-async def test_lines_may_end_in_lf_and_methods_may_be_any_word(
-    parts: list[str], heard: list[str]
-) -> None:
-    """As with Go's server."""
-    asked: list[str] = []
-
-    async def serve(request: GoRequest) -> GoResponse:
-        asked.append(f"{request.method} {request.body.decode()}")
-        return GoResponse()
-
-    async with _serving(serve) as server, _dialled(server) as (reader, writer):
-        for part in parts:
-            writer.write(part.encode("latin-1"))
-            # In separate packets if possible.
-            for _ in range(20):
-                await asyncio.sleep(0)
-        writer.write_eof()
-        answers = await _rest(reader)
-        assert asked == heard
-        assert answers.count(b" 200 OK\r\n") == len(heard)
+async def test_some_heads_that_go_accepts_are_refused(data: bytes) -> None:
+    """At once. The guide for migrations lists them."""
+    async with _serving(_echo) as server, _dialled(server) as (reader, writer):
+        writer.write(data)
+        assert (await _rest(reader)).endswith(b"\r\n\r\n400 Bad Request")
 
 
 @pytest.mark.both_loops
@@ -658,14 +643,6 @@ async def test_an_incomplete_body_is_not_logged(
         assert await reader.read() == b""
         await until(lambda: server.connections == 0)
     assert not caplog.records
-
-
-@pytest.mark.both_loops
-async def test_unusual_heads_have_the_same_limit() -> None:
-    """One MiB."""
-    async with _serving(_echo) as server, _dialled(server) as (reader, writer):
-        writer.write(b"BREW / HTTP/1.1\nHost: x\n" + (b"X: " + b"a" * 9_000 + b"\n") * 117)
-        assert (await reader.readuntil(b"\r\n")).startswith(b"HTTP/1.1 431 ")
 
 
 async def test_reserved_descriptors_are_not_used_for_clients() -> None:
@@ -733,7 +710,7 @@ async def test_invalid_requests_get_a_response(data: bytes, status: bytes) -> No
     """And the connection is closed."""
     async with _serving(_echo) as server, _dialled(server) as (reader, writer):
         writer.write(data)
-        assert (await _rest(reader)).startswith(b"HTTP/1.1 " + status)
+        assert (await _rest(reader))[9:].startswith(status)
 
 
 @pytest.mark.both_loops
@@ -806,6 +783,24 @@ async def test_paths_may_contain_any_byte(target: bytes, path: bytes) -> None:
             assert (await reader.readuntil(b"|"))[:-1] == path
             if b"a=" in target:
                 assert await reader.readexactly(1) == b"\xff"
+
+
+async def test_only_the_target_is_percent_encoded() -> None:
+    """Wherever the request is split."""
+
+    async def serve(request: GoRequest) -> GoResponse:
+        return messages.text_response(
+            f"{request.raw_query} {request.headers['X']} {request.body!r}|"
+        )
+
+    data = "POST /?ä HTTP/1.1\r\nHost: x\r\nX: ö\r\nContent-Length: 2\r\n\r\nü".encode()
+    async with _serving(serve) as server, _dialled(server) as (reader, writer):
+        for position in range(1, len(data)):
+            writer.write(data[:position])
+            for _ in range(5):
+                await asyncio.sleep(0)
+            writer.write(data[position:])
+            assert (await reader.readuntil(b"|")).decode().endswith("\n%C3%A4 ö b'\\xc3\\xbc'|")
 
 
 async def test_random_data_does_not_stop_the_server() -> None:

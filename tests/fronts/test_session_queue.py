@@ -128,7 +128,7 @@ class TestJoin:
         for position in range(1, 4):
             got = await api.call("POST", "/join")
             assert got.headers["Content-Type"] == "application/json"
-            assert set(got.headers) == {"Content-Type", "Content-Length", "Date"}
+            assert set(got.headers) == {"Content-Type", "Content-Length", "Date", "Server"}
             token = issue(position, NOW_S, KEY)
             assert got.said == (200, f'{{"token":"{token}"}}\n')
         wall.now_ms += 5_999
@@ -568,7 +568,7 @@ def test_damaged_requests_do_not_affect_others(header: bytes, cut: int, junk: by
                 writer.write(data[cut:])
                 writer.write_eof()
                 answer = await asyncio.wait_for(reader.read(), 5.0)
-                assert not answer or answer.startswith(b"HTTP/1.1 400")
+                assert not answer or answer[9:12] == b"400"
             except ConnectionError:
                 pass
             writer.close()

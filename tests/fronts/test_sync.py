@@ -96,7 +96,7 @@ class TestNew:
         assert re.fullmatch(rb'\{"uuid":"[0-9a-f-]{36}"\}\n', got.body)
         assert uuid.UUID(json.loads(got.body)["uuid"]).version == 4
         assert got.headers["Content-Type"] == "application/json"
-        assert set(got.headers) == {"Content-Type", "Content-Length", "Date"}
+        assert set(got.headers) == {"Content-Type", "Content-Length", "Date", "Server"}
 
     async def test_has_the_defaults_of_the_code(self, api: FrontClient) -> None:
         """6h, 1m, 20m and 720h; no overrides."""
@@ -269,7 +269,7 @@ class TestWait:
         for _ in range(3):
             got = await api.get(f"/fifo/{fifo}/wait/{ticket}")
             assert got.said == (200, "")
-            assert set(got.headers) == {"Content-Length", "Date"}
+            assert set(got.headers) == {"Content-Length", "Date", "Server"}
         assert line(api, fifo) == [(ticket, "accepted")]
 
     async def test_other_tickets_wait_for_their_turn(self, api: FrontClient) -> None:
@@ -410,7 +410,7 @@ class TestDone:
         for gone in (2, 0, 1):
             got = await api.get(f"/fifo/{fifo}/done/{tickets[gone]}")
             assert got.said == (200, "")
-            assert set(got.headers) == {"Content-Length", "Date"}
+            assert set(got.headers) == {"Content-Length", "Date", "Server"}
             again = await api.get(f"/fifo/{fifo}/done/{tickets[gone]}")
             assert again.said == (404, "ticket not found\n")
         assert line(api, fifo) == [(tickets[3], "notified")]

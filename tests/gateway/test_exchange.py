@@ -18,9 +18,9 @@ from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.schema.operations import BODY_BYTES_MAX
 from coterie.api.sessions import OpenSession
 from coterie.errors import NoLeader, Overloaded, Timeout
-from coterie.gateway import exchange
+from coterie.gateway.operations import scheduler
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.net import connection
+from coterie.net.http import UNREAD_BYTES_MAX
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.conftest import Api, MakeApi
@@ -87,8 +87,8 @@ class Pipe(asyncio.Transport):
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Large reads do not pause, however slow the machine is: each side has a number of steps, not a time."""
-    monkeypatch.setattr(exchange, "_SLOW_S", math.inf)
-    monkeypatch.setattr(exchange, "_DEFERRED_S", math.inf)
+    monkeypatch.setattr(scheduler, "_SLOW_S", math.inf)
+    monkeypatch.setattr(scheduler, "_DEFERRED_S", math.inf)
 
 
 class Side:
@@ -480,10 +480,10 @@ EXPECTED = {
     ),
     "404: 0": (
         "show_word show_nobody pass_none pass_odd pass_bad not_found options_all "
-        "connect slash_more slash_twice dots "
+        "slash_more slash_twice dots "
     ),
     "404: 1": "acquire_unknown close_unknown close_with_body",
-    "405: 0": "wrong_method wrong_method_body options",
+    "405: 0": "wrong_method wrong_method_body options connect",
     "409: 1": "acquire_held release_stale release_free cbor_problem",
     "410: 0": "show_gone",
     "410: 1": "acquire_gone keepalive_gone close_gone",
@@ -501,7 +501,7 @@ CASES = {**PLAIN, **ODD, **SMUGGLING}
 async def test_each_request_has_its_response(side: Side, outcome: str, name: str) -> None:
     """Refused requests have no effect."""
     got, _ = await side.tell([CASES[name]])
-    statuses = b" ".join(re.findall(rb"HTTP/1\.1 (\d+)", got)).decode()
+    statuses = b" ".join(re.findall(rb"HTTP/1\.[01] (\d+)", got)).decode()
     assert f"{statuses}: {len(side.node.taken)}" == outcome
 
 
@@ -698,11 +698,11 @@ async def test_a_chunked_request_is_the_last_one(side: Side) -> None:
 
 
 async def test_the_number_of_chunks_is_limited(side: Side) -> None:
-    """Without adding up all of them each time."""
     protocol, pipe = side.connect()
     protocol.data_received(ask("POST /v1/sessions", None, "Transfer-Encoding: chunked"))
     for _ in range(BODY_BYTES_MAX + 1):
         protocol.data_received(b"1\r\n \r\n")
+    await until(lambda: pipe.written)
     assert b"HTTP/1.1 413 " in pipe.written
     pipe.close()
 
@@ -716,12 +716,12 @@ async def test_buffered_requests_are_limited(side: Side) -> None:
     while pipe.is_reading:
         protocol.data_received(PLAIN["show"])
         count += 1
-    assert len(protocol._unread) < connection.UNREAD_BYTES_HIGH + len(PLAIN["show"]) + 1
+    assert len(protocol._unread) < UNREAD_BYTES_MAX + len(PLAIN["show"]) + 1
     await side.order(RELEASE)
     while not pipe.is_reading:
         assert len(protocol._unread) > 0
         await asyncio.sleep(0)
-    assert 0 < len(protocol._unread) <= connection.UNREAD_BYTES_LOW
+    assert 0 < len(protocol._unread) <= UNREAD_BYTES_MAX
     while protocol._unread:
         await asyncio.sleep(0)
     await turns()
@@ -800,22 +800,44 @@ async def test_requests_are_counted(side: Side) -> None:
     ]
 
 
-async def test_the_cache_of_heads_is_limited(side: Side) -> None:
-    """Long heads are not cached."""
+async def test_a_chunked_body_is_parsed_in_steps(side: Side) -> None:
+    """Other clients have their turns between them."""
+    (flood, flood_pipe), (other, other_pipe) = side.connect(), side.connect()
+    chunks = b"1\r\n \r\n" * 60_000 + CHUNKS
+    flood.data_received(
+        ask("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked") + chunks
+    )
+    other.data_received(acquire("b"))
+    while not other_pipe.written:
+        await asyncio.sleep(0)
+    assert len(flood._unread) > len(chunks) // 2
+    await until(lambda: flood_pipe.written.startswith(b"HTTP/1.1 200 "))
+
+
+async def test_reading_a_body_does_not_end_the_limit_of_buffered_requests(side: Side) -> None:
     protocol, pipe = side.connect()
-    known = protocol._shared.known
-    for field in ("X-Trace: " + "a" * connection.CACHED_HEAD_BYTES_MAX, "idempotency-key: j"):
-        protocol.data_received(acquire("a", ONE, field))
-        await turns()
-    assert len(known) == 0
-    for key in ("k", "kk"):
-        protocol.data_received(acquire("a", ONE, f"Idempotency-Key: {key}"))
-        await turns()
-    assert len(known) == 1
-    for number in range(connection.CACHED_HEADS_MAX + 1):
-        protocol.data_received(ask(f"GET /v1/locks/n{number}?consistency=stale"))
-    assert len(known) == 2
-    pipe.close()
+    protocol.data_received(WAITING + PLAIN["show"] * 3_000)
+    await turns()
+    assert (side.node.parked, pipe.is_reading) == (1, False)
+
+
+async def test_a_disconnected_client_is_abandoned_at_once(side: Side) -> None:
+    """In the next iteration of the event loop, it could get a grant."""
+    protocol, _ = side.connect()
+    protocol.data_received(WAITING)
+    await turns()
+    protocol.connection_lost(None)
+    assert len(side.node.abandoned) == 1
+
+
+async def test_a_head_has_16_kib(pair: Pair) -> None:
+    """However many fields it has, and even if it has no end."""
+    fields = [f"X-{number}: " + "a" * 1_000 for number in range(16)]
+    rest = 16 * 1024 - len(ask("GET /livez", None, *fields, "X: "))
+    for extra, status in ((0, b"200"), (1, b"431")):
+        data = ask("GET /livez", None, *fields, "X: " + "a" * (rest + extra))
+        assert (await pair.same(data[:9_000], data[9_000:]))[9:12] == status
+    assert (await pair.same(ask("GET /livez", None, *fields * 2)[:-2]))[9:12] == b"431"
 
 
 @pytest.mark.both_loops

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from coterie.gateway import exchange
+from coterie.gateway.operations import scheduler
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
 from tests.node.scarce import scarce_descriptors
@@ -131,8 +131,8 @@ async def test_connections_above_the_limit_are_refused(make_api: MakeApi) -> Non
 
 async def test_slow_reads_do_not_delay_others(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """There is a pause before the next one."""
-    monkeypatch.setattr(exchange, "_SLOW_S", -1.0)
-    monkeypatch.setattr(exchange, "_PAUSE", 10**9)
+    monkeypatch.setattr(scheduler, "_SLOW_S", -1.0)
+    monkeypatch.setattr(scheduler, "_PAUSE", 10**9)
     assert (await api.get("/v1/sessions")).status == 200
     slow = asyncio.create_task(api.get("/v1/sessions"))
     assert (await api.post("/v1/sessions", {"ttl": "30s"})).status == 201

@@ -13,7 +13,7 @@ from playwright.async_api import Page
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, text_response
 from coterie.fronts.gohttp.server import GoServer
 from coterie.net.browsers import refusal
-from coterie.net.heads import HeadReader
+from coterie.net.http import RequestHead
 
 NAMES = frozenset({"coterie.example.com"})
 LANGUAGE = "Accept-Language: en-US,en;q=0.9"
@@ -22,9 +22,9 @@ FOREIGN = "Sec-Fetch-Site: cross-site"
 
 
 def _refusal(line: str, *fields: str, host: str = "127.0.0.1:7101", safe: bool = True) -> str:
-    text = "\r\n".join((f"{line} HTTP/1.1", f"Host: {host}", *fields))
-    head = HeadReader().read(text.encode()).head
-    assert head is not None
+    pairs = (field.encode().split(b": ", 1) for field in (f"Host: {host}", *fields))
+    method, path = line.split()
+    head = RequestHead(method, path, "", {name.lower(): value for name, value in pairs})
     return (refusal(head, NAMES, reads_are_safe=safe) or "").partition(":")[0]
 
 

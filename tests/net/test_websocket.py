@@ -25,15 +25,15 @@ def masked(first: int, payload: bytes) -> bytes:
 
 
 def test_a_handshake() -> None:
-    response, chosen = websocket.accept(FIELDS, ("a", "b"), {})
-    assert b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n" in response
-    assert chosen == "b"
+    response = websocket.accept(FIELDS, ("a", "b"))
+    assert response["Sec-WebSocket-Accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
+    assert response["Sec-WebSocket-Protocol"] == "b"
 
 
 @pytest.mark.parametrize("field", FIELDS)
 def test_an_invalid_handshake_names_the_field(field: bytes) -> None:
     with pytest.raises(ValueError, match=f"(?i){field.decode()}"):
-        websocket.accept(FIELDS | {field: b"7"}, ("a",), {})
+        websocket.accept(FIELDS | {field: b"7"}, ("a",))
 
 
 @pytest.mark.parametrize("size", [0, 125, 126, 65_535, 65_536])

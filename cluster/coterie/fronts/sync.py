@@ -125,7 +125,7 @@ class SyncFront(Front):
         self._http = GoServer(
             "sync",
             mux.serve,
-            waits=lambda target: "/wait/" in target,
+            waits=lambda path: "/wait/" in path,
             # All its requests can be GET requests.
             refusal=partial(browsers.refusal, hosts=context.hosts, reads_are_safe=False),
         )

@@ -17,17 +17,17 @@ from coterie.gateway.auth.passes import Passes
 from coterie.gateway.auth.principals import Principals
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.events.watchers import Hub
-from coterie.gateway.exchange import KEY_LINE, ApiHandler
-from coterie.gateway.operations.context import Context, RouteHandler
+from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.lanes import RequestLimits
 from coterie.gateway.operations.route import Route
+from coterie.gateway.operations.router import Router
+from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.routes import batch, cluster, dashboard, explain, health, watch
 from coterie.gateway.routes import metrics as metric_values
+from coterie.gateway.web import HttpHandler
 from coterie.host import descriptors
 from coterie.host.clock import monotonic
-from coterie.net.connection import ServerState
-from coterie.net.heads import HeadReader
-from coterie.net.http import Server
+from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import Limits
 from coterie.node.api import NodeApi
 from coterie.telemetry.logs import Sampler
@@ -74,7 +74,7 @@ class GatewaySettings:
         heartbeat_ms: maximum time without data in a stream of events.
         write_timeout_ms: timeout for the client to read a response.
         slow_ms: slower requests are logged.
-        hosts: names of this node for browsers, in lower case; see `http.browsers`.
+        hosts: names of this node for browsers, in lower case; see `net.browsers`.
         room_keys: keys for the passes of waiting rooms. The first one signs, and all are accepted. By
             default, the server uses a random key, and other nodes reject its passes.
         principals: finds out who sends a request. By default, every client may do everything.
@@ -125,9 +125,9 @@ class Gateway:
         self._clock = clock
         self._routes = tuple(routes)
         self._context: Context | None = None
-        self._handler: ChannelHandler | None = None
+        self._channels: ChannelHandler | None = None
         self._limits: Limits | None = None
-        self._server: Server | None = None
+        self._server: HttpServer | None = None
 
     @property
     def metrics(self) -> Metrics:
@@ -159,9 +159,9 @@ class Gateway:
             self._server = self._make_server()
         await self._server.start(host, port, tls)
 
-    def _make_server(self) -> Server:
+    def _make_server(self) -> HttpServer:
         loop = asyncio.get_running_loop()
-        settings = self._settings
+        settings, metrics, routes = self._settings, self._metrics, self._all_routes()
         self._limits = limits = Limits(
             limit=_connections_max(settings.connections_max),
             head_timeout_s=settings.head_timeout_ms / 1000,
@@ -172,42 +172,42 @@ class Gateway:
             node=self._node,
             loop=loop,
             clock=self._clock,
+            router=Router((route.method, route.path, route) for route in routes),
+            scheduler=Scheduler(loop, self._clock),
             admission=RequestLimits(
                 requests_max=settings.requests_max,
                 keepalives_max=settings.keepalives_max,
                 waits_max=settings.waits_max,
             ),
-            metrics=self._metrics,
+            route_metrics={
+                (route.method, route.path): metrics.route(route.method, route.path)
+                for route in routes
+            },
+            unrouted_metrics=metrics.route("*", "elsewhere"),
             sampler=Sampler(),
             request_timeout_ms=settings.request_timeout_ms,
             slow_s=settings.slow_ms / 1000,
-            hub=Hub(self._node, loop, most=settings.watchers_max),
+            hub=Hub(self._node, loop, watchers_max=settings.watchers_max),
             heartbeat_s=settings.heartbeat_ms / 1000,
             hosts=settings.hosts,
             principals=settings.principals,
             otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
         )
-        self._handler = handler = ChannelHandler(ApiHandler(context, self._services(context)))
-        self._metrics.watch(lambda: metric_values.node_metrics(self._node))
-        self._metrics.watch(
+        self._channels = channels = ChannelHandler(context)
+        metrics.watch(lambda: metric_values.node_metrics(self._node))
+        metrics.watch(
             lambda: metric_values.gateway_metrics(
-                limits, context.admission, context.hub, len(handler.channels)
+                limits, context.admission, context.hub, len(channels.channels)
             )
         )
-        return Server(
-            ServerState(
-                handler=handler,
-                limits=limits,
-                loop=loop,
-                body_timeout_s=settings.body_timeout_ms / 1000,
-                linger_s=settings.linger_ms / 1000,
-                last_response_s=LAST_RESPONSE_S,
-                write_timeout_s=settings.write_timeout_ms / 1000,
-                heads=HeadReader(),
-                uncached_field=KEY_LINE,
-            )
+        http = HttpSettings(
+            body_timeout_s=settings.body_timeout_ms / 1000,
+            linger_s=settings.linger_ms / 1000,
+            last_response_s=LAST_RESPONSE_S,
+            write_timeout_s=settings.write_timeout_ms / 1000,
         )
+        return HttpServer(HttpHandler(context, channels), limits, http)
 
     def use_room_keys(self, keys: Sequence[bytes]) -> None:
         """Replace the keys for the passes of waiting rooms, after `start`."""
@@ -224,9 +224,9 @@ class Gateway:
         if self._server is not None:
             self._server.drain()
         if self._context is not None and not self._context.is_draining:
-            assert self._handler is not None
+            assert self._channels is not None
             self._context.is_draining = True
-            self._handler.drain()
+            self._channels.drain()
             self._context.hub.close()
 
     async def stop(self, grace_s: float = 5.0) -> None:
@@ -236,11 +236,9 @@ class Gateway:
         if server is not None:
             await server.stop(grace_s)
 
-    def _services(self, context: Context) -> list[RouteHandler]:
-        others = health.routes(self._metrics, context.clock, self._routes, __version__)
-        return [
-            RouteHandler(route, context) for route in (*self._routes, *others, *dashboard.ROUTES)
-        ]
+    def _all_routes(self) -> list[Route]:
+        others = health.routes(self._metrics, self._clock, self._routes, __version__)
+        return [*self._routes, *others, *dashboard.ROUTES]
 
 
 def _connections_max(wanted: int) -> int:

@@ -15,7 +15,7 @@ import ipaddress
 from collections.abc import Container
 from urllib.parse import urlsplit
 
-from coterie.net.heads import RequestHead
+from coterie.net.http import RequestHead
 
 
 def refusal(head: RequestHead, hosts: Container[str], *, reads_are_safe: bool = True) -> str | None:

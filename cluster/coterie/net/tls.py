@@ -8,10 +8,8 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
-from http import HTTPStatus
 from typing import Final, cast
 
-from coterie.net.connection import Connection
 from coterie.net.limits import Limits
 
 HANDSHAKE_S: Final = 10.0
@@ -86,35 +84,3 @@ class Handshake(asyncio.Protocol):
             pass  # The client has disconnected, or does not accept the certificate.
         finally:
             self._limits.closed(self)
-
-
-class TlsConnection(Connection):
-    """An HTTP connection with TLS."""
-
-    __slots__ = ()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the connection."""
-        super().connection_made(transport)
-        self.names = names_in(transport)
-        if lacks_certificate(transport):
-            self._refusal = (
-                HTTPStatus.FORBIDDEN,
-                "this port requires a client certificate; only health checks are served without one",
-            )
-
-    def eof_received(self) -> bool:
-        """Abandon the request in progress: TLS connections of asyncio cannot be half closed."""
-        self._is_ending = True
-        return False
-
-    def respond(self, data: bytes, *, is_last: bool = False) -> None:
-        """See `Connection.respond`. The client receives the end of the last response immediately."""
-        super().respond(data, is_last=is_last)
-        if self._is_ending and self._transport is not None and not self._transport.is_closing():
-            self._transport.close()
-
-    def force_close(self) -> None:
-        """Close the connection. TLS connections of asyncio must not be closed twice."""
-        if self.is_writing_held or self._transport is None or not self._transport.is_closing():
-            super().force_close()

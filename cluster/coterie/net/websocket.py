@@ -66,14 +66,11 @@ def _proof(key: bytes) -> bytes:
     return base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
 
 
-def accept(
-    fields: Mapping[bytes, bytes], subprotocols: Sequence[str], more: Mapping[str, str]
-) -> tuple[bytes, str | None]:
-    """Return the response to an opening handshake, and the subprotocol if the client has offered any.
+def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> dict[str, str]:
+    """Return the header fields of the response to an opening handshake.
 
     Args:
         fields: of a GET request, by lower-case name.
-        more: further header fields of the response.
 
     Raises:
         ValueError: the request is not a valid handshake. The message starts with the name of a field.
@@ -90,19 +87,18 @@ def accept(
     key = fields.get(b"sec-websocket-key", b"")
     if not _KEY.fullmatch(key):
         raise ValueError("Sec-WebSocket-Key: expected 16 bytes in base64")
-    response = (
-        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        f"Sec-WebSocket-Accept: {_proof(key).decode()}\r\n"
-    )
-    response += "".join(f"{name}: {value}\r\n" for name, value in more.items())
-    chosen = None
+    response = {
+        "Upgrade": "websocket",
+        "Connection": "Upgrade",
+        "Sec-WebSocket-Accept": _proof(key).decode(),
+    }
     if offered := fields.get(b"sec-websocket-protocol", b"").decode("latin-1"):
         names = map(str.strip, offered.split(","))
         chosen = next((name for name in names if name in subprotocols), None)
         if chosen is None:
             raise ValueError(f"Sec-WebSocket-Protocol: expected one of: {', '.join(subprotocols)}")
-        response += f"Sec-WebSocket-Protocol: {chosen}\r\n"
-    return f"{response}\r\n".encode(), chosen
+        response["Sec-WebSocket-Protocol"] = chosen
+    return response
 
 
 def frame(opcode: int, payload: bytes, mask: bytes = b"") -> bytes:
@@ -125,6 +121,21 @@ def _xor(data: bytes | bytearray, mask: bytes | bytearray) -> bytes:
 def close_frame(code: int, reason: str) -> bytes:
     """Return the last frame of a connection. A long reason is truncated."""
     return frame(CLOSE, (code.to_bytes(2) + reason.encode("ascii", "replace"))[:_CONTROL_BYTES_MAX])
+
+
+def check_close(payload: bytes) -> None:
+    """Check the payload of a close frame: nothing, or a code that may be sent and a reason.
+
+    Raises:
+        BadMessage: it is invalid.
+    """
+    code = int.from_bytes(payload[:2])
+    if payload and not (1000 <= code <= 1003 or 1007 <= code <= 1014 or 3000 <= code <= 4999):
+        raise BadMessage(PROTOCOL_ERROR, "invalid code in a close frame")
+    try:
+        payload[2:].decode()
+    except UnicodeDecodeError:
+        raise BadMessage(PROTOCOL_ERROR, "the reason in a close frame is not UTF-8") from None
 
 
 class FrameReader:

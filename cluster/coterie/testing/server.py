@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from coterie.gateway.operations.context import Context, RouteHandler
 from coterie.gateway.operations.parsing import ParsedRequest
-from coterie.gateway.operations.route import Local
+from coterie.gateway.operations.route import Local, Route
 from coterie.gateway.replies.base import Response
 from coterie.gateway.routes import health
 from coterie.gateway.server import Gateway
@@ -20,20 +19,19 @@ from coterie.version import __version__
 class QuickGateway(Gateway):
     """A gateway that starts in a few milliseconds."""
 
-    def _services(self, context: Context) -> list[RouteHandler]:
+    def _all_routes(self) -> list[Route]:
         # Fast, because it only covers the health routes themselves.
-        rows = health.routes(self._metrics, context.clock, (), __version__)
+        rows = health.routes(self._metrics, self._clock, (), __version__)
         others = (
-            self._late(row, context) if isinstance(row, Local) and not row.answer else row
-            for row in rows
+            self._late(row) if isinstance(row, Local) and not row.answer else row for row in rows
         )
-        return [RouteHandler(route, context) for route in (*self._routes, *others)]
+        return [*self._routes, *others]
 
-    def _late(self, row: Local, context: Context) -> Local:
+    def _late(self, row: Local) -> Local:
         """Return the same route, which creates the document of all routes when it is called."""
 
         async def act(node: NodeApi, ask: ParsedRequest) -> Response:
-            whole = health.routes(self._metrics, context.clock, self._routes, __version__)
+            whole = health.routes(self._metrics, self._clock, self._routes, __version__)
             found = next(each for each in whole if each.path == row.path)
             assert isinstance(found, Local)
             return await found.act(node, ask)

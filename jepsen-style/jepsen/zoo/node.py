@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from coterie import errors
-from coterie.gateway import exchange
+from coterie.gateway import web
 from coterie.gateway.events import matching, watchers
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
@@ -158,8 +158,8 @@ def _event_twice() -> Off:
 
 def _backup_at_once() -> Off:
     """A node writes a backup of its local state, although it may lack the latest writes."""
-    wait = "await wait_for_reply(self._plan.service.when_current, context.loop)"
-    return edited(exchange.ApiExchange, "_back_up", (wait, "pass"))
+    wait = "await wait_for_reply(self._when_current, self._context.loop)"
+    return edited(web.HttpExchange, "_back_up", (wait, "pass"))
 
 
 def _position_not_raised() -> Off:

@@ -10,9 +10,9 @@ import pytest
 
 from coterie.api.channel import CBOR, DRAINED, ITEMS_MAX, JSON, OPERATIONS_MAX, WATCHES_MAX
 from coterie.api.sessions import KeepAlive
-from coterie.gateway import exchange
 from coterie.gateway.channel import connection
 from coterie.gateway.openapi.example_requests import EXAMPLES
+from coterie.gateway.operations import scheduler
 from coterie.net.limits import BUFFERS
 from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
@@ -25,7 +25,7 @@ both_encodings = pytest.mark.parametrize("protocol", [JSON, CBOR])
 
 
 def server_side(api: Api) -> list[connection.Channel]:
-    return list(api.gateway._handler.channels)
+    return list(api.gateway._channels.channels)
 
 
 @both_encodings
@@ -92,6 +92,24 @@ async def test_the_node_closes_the_connection_after_its_close_frame(api: Api) ->
     channel = await ChannelClient.open(api)
     await channel.send([0, "GET /livez"])
     await until(lambda: channel.socket._conn.transport is None)
+
+
+@pytest.mark.parametrize(
+    ("payload", "code"),
+    [
+        (b"", 1000),
+        (b"\x03\xe9\xc3\xa9", 1000),
+        ((4999).to_bytes(2), 1000),
+        (b"\x03", 1002),
+        *((code.to_bytes(2), 1002) for code in (0, 999, 1004, 1005, 1006, 1015, 2999, 5000)),
+        (b"\x03\xe8\xff", 1002),
+    ],
+)
+async def test_the_response_to_a_close_frame(api: Api, payload: bytes, code: int) -> None:
+    channel = await ChannelClient.open(api)
+    [served] = server_side(api)
+    served.connection.data_received(masked(0x88, payload))
+    assert (await channel.socket.receive()).data == code
 
 
 async def test_handshakes(api: Api) -> None:
@@ -252,7 +270,7 @@ async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await flood.send(*items)
-        await until(lambda: api.node.taken and not api.gateway._handler._busy)
+        await until(lambda: api.node.taken and not api.gateway._channels._busy)
         assert len(api.node.taken) == 3
         await other.send([1, "POST /v1/sessions/s/keepalive"])
         await until(lambda: len(api.node.taken) == 4)
@@ -294,11 +312,11 @@ async def test_responses_wait_for_a_client_that_does_not_read(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They use neither memory nor the limits of the node."""
-    monkeypatch.setattr(exchange, "_SLOW_S", float("inf"))
+    monkeypatch.setattr(scheduler, "_SLOW_S", float("inf"))
     await api.post("/v1/tubes/t/jobs", {"body": "x" * 60_000})
     channel = await ChannelClient.open(api)
     await channel.send(*([id, "GET /v1/jobs/1"] for id in range(1, 501)))
     [served] = server_side(api)
-    await until(lambda: served.connection.is_writing_held and not api.gateway.in_progress)
-    assert served.connection._stream.get_write_buffer_size() < 300_000
+    await until(lambda: served.connection.writing_paused and not api.gateway.in_progress)
+    assert served.connection.transport.get_write_buffer_size() < 300_000
     assert {(await channel.next(id))[0] for id in range(1, 501)} == {200}

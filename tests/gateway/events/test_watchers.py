@@ -135,7 +135,7 @@ async def test_a_client_that_changes_nodes_gets_all_events(number: int, seed: in
     log: list[tuple[int, LogEntry]] = []
     whole, walk = Machine(level=LEVEL), Walk(rng, several=0.3)
     members = [Member(log) for _ in range(3)]
-    hubs = [Hub(cast(NodeApi, member), loop, most=100) for member in members]
+    hubs = [Hub(cast(NodeApi, member), loop, watchers_max=100) for member in members]
     clients = [Client(wanted) for wanted in FILTERS for _ in range(2)]
     for client in clients:
         # Start with the first entry, because the client did not see earlier ones.
@@ -183,7 +183,7 @@ async def test_only_watchers_with_matching_events_are_woken() -> None:
     rng = random.Random(1)
     log: list[tuple[int, LogEntry]] = []
     member, walk = Member(log), Walk(rng)
-    hub = Hub(cast(NodeApi, member), asyncio.get_running_loop(), most=10)
+    hub = Hub(cast(NodeApi, member), asyncio.get_running_loop(), watchers_max=10)
     quiet = hub.enter(Filter(("/rooms/",), None), None)
     busy = hub.enter(Filter(("/sessions/",), None), None)
     for watcher in (quiet, busy):
@@ -206,7 +206,7 @@ async def test_nothing_is_examined_without_watchers() -> None:
     """A new watcher starts at the current position."""
     log: list[tuple[int, LogEntry]] = []
     member, walk = Member(log), Walk(random.Random(2))
-    hub = Hub(cast(NodeApi, member), asyncio.get_running_loop(), most=10)
+    hub = Hub(cast(NodeApi, member), asyncio.get_running_loop(), watchers_max=10)
     log += [(index, walk.batch(None)) for index in range(1, 6)]
     member.apply(5)
     hub._on_applied()

@@ -7,10 +7,10 @@ import socket
 from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie.api import limits
 from coterie.gateway import exchange
-from coterie.net.connection import Connection
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.streams import Stream
 from tests.polling import until
@@ -292,10 +292,10 @@ async def test_a_client_that_leaves_before_the_stream_begins_is_not_an_error(
     async def write(*_: Any) -> None:
         raise ConnectionResetError
 
-    monkeypatch.setattr(Connection, "write", write)
+    monkeypatch.setattr(web.StreamResponse, "write", write)
     reader, writer = await asyncio.open_connection(api.host, api.port)
     writer.write(b"GET /v1/watch HTTP/1.1\r\nHost: h\r\n\r\n")
-    assert await reader.read() == b""
+    assert (await reader.read()).endswith(b"\r\n\r\n")
     writer.close()
     assert not caplog.records
 

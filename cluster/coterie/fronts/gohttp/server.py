@@ -1,37 +1,30 @@
-"""An HTTP/1.1 server that behaves like Go's, on the same connections as the gateway.
+"""An HTTP/1.1 server that responds like Go's, on the same connections as the gateway.
 
-Clients can see these differences from Go's server: a head has at most 1024 lines, besides the limit of
-1 MiB; a client has one minute to send a body, and one minute to read a response; idle connections are
-closed only if there are too many (the one that was idle for the longest time first), or when the server
-stops.
+`docs/pages/migration/index.md` lists the differences that clients can see.
 """
 
 from __future__ import annotations
 
-import asyncio
-import re
 import ssl
 from collections.abc import Callable, Container, Iterator, Mapping
 from http import HTTPStatus
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
+from aiohttp import web
 
 from coterie.errors import CoterieError
 from coterie.fronts.gohttp import queries
 from coterie.fronts.gohttp.messages import (
     FORM_BYTES_MAX,
-    TEXT,
     GoRequest,
     GoResponse,
     Serve,
     error_response,
+    text_response,
 )
 from coterie.host.clock import monotonic
-from coterie.net.connection import Connection, ServerState
-from coterie.net.dates import date
-from coterie.net.heads import BadHead, HeadReader, RequestHead, RequestReader
-from coterie.net.http import Server
+from coterie.net.http import SERVER, Connection, HttpError, HttpServer, HttpSettings, RequestHead
 from coterie.net.limits import Limits
 
 CONNECTIONS_MAX: Final = 16_384
@@ -47,14 +40,8 @@ HEAD_LINES_MAX: Final = 1024
 _NEVER_S: Final = 10 * 365 * 86_400.0
 
 TOO_LARGE: Final = error_response(
-    "http: request body too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE, closes=True
+    "http: request body too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE
 )
-_REFUSALS: Final = {
-    HTTPStatus.FORBIDDEN: "403 Forbidden",
-    HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE: "431 Request Header Fields Too Large",
-    HTTPStatus.REQUEST_TIMEOUT: "408 Request Timeout",
-    HTTPStatus.EXPECTATION_FAILED: "417 Expectation Failed",
-}
 
 _log = structlog.get_logger("coterie.fronts")
 
@@ -70,13 +57,16 @@ class GoServer:
         serve: responds to each request; cancelled when its client disconnects.
         connections_max: for a further connection, the longest idle one is closed; if there is none,
             the new one.
-        waits: return whether requests to a target may take long. If the client then closes its side
+        waits: return whether requests to a path may take long. If the client then closes its side
             of the connection, the request is cancelled, as with Go's `Request.Context`. Other
             requests still get their responses; if this is set, only within HALF_CLOSED_S.
         write_timeout_s: how long a client may take to read a response.
         body_bytes_max: the response to a longer body is `too_large`.
         refusal: returns why a request is refused with status 403, or None.
         health_checks: paths that are served even if there are too many connections.
+
+    Attributes:
+        in_progress: number of requests without a response.
     """
 
     def __init__(
@@ -93,21 +83,30 @@ class GoServer:
         health_checks: Container[str] = (),
     ):
         self.name = name
-        self.serve = serve
-        self.waits = waits
-        self.body_bytes_max = body_bytes_max
-        self.refusal = refusal
-        self.health_checks = health_checks
-        self.is_draining = False
+        self.in_progress = 0
+        self._serve = serve
+        self._waits = waits
+        self._body_bytes_max = body_bytes_max
         self._too_large = too_large
-        self._write_timeout_s = write_timeout_s
+        self._refusal = refusal
+        self._health_checks = health_checks
+        self._settings = HttpSettings(
+            body_timeout_s=BODY_TIMEOUT_S,
+            linger_s=LINGER_S,
+            last_response_s=BODY_TIMEOUT_S if waits is None else HALF_CLOSED_S,
+            write_timeout_s=write_timeout_s,
+            head_bytes_max=HEAD_BYTES_MAX,
+            fields_max=HEAD_LINES_MAX,
+            # The client of ticketd does not encode the names in its queries.
+            allows_any_target=True,
+        )
         self._limits = Limits(
             limit=connections_max,
             head_timeout_s=HEAD_TIMEOUT_S,
             idle_timeout_s=_NEVER_S,
             clock=monotonic,
         )
-        self._server: Server | None = None
+        self._server: HttpServer | None = None
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -124,13 +123,6 @@ class GoServer:
         """Number of connections that were refused."""
         return self._limits.refused
 
-    @property
-    def in_progress(self) -> int:
-        """Number of requests without a response."""
-        return sum(
-            isinstance(each, Connection) and each.exchange is not None for each in self._limits
-        )
-
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on an address.
 
@@ -138,36 +130,16 @@ class GoServer:
             OSError: the address is in use, or not one of this machine.
         """
         if self._server is None:
-            shared = ServerState(
-                handler=self,
-                limits=self._limits,
-                loop=asyncio.get_running_loop(),
-                body_timeout_s=BODY_TIMEOUT_S,
-                linger_s=LINGER_S,
-                last_response_s=BODY_TIMEOUT_S if self.waits is None else HALF_CLOSED_S,
-                write_timeout_s=self._write_timeout_s,
-                heads=GoHeads(bytes_max=HEAD_BYTES_MAX, fields_max=HEAD_LINES_MAX),
-            )
-            self._server = Server(shared)
+            self._server = HttpServer(self, self._limits, self._settings)
         await self._server.start(host, port, tls)
 
     async def wait_for_new_clients(self, within_s: float) -> None:
-        """Wait until the clients that have just connected have sent a request.
-
-        Args:
-            within_s: maximum age of the connections, and maximum time to wait.
-        """
-        waits = [
-            each.until_request()
-            for each in self._limits.newest(within_s)
-            if isinstance(each, Connection)
-        ]
-        if waits:
-            await asyncio.wait(waits, timeout=within_s)
+        """See `HttpServer.wait_for_new_clients`."""
+        if self._server is not None:
+            await self._server.wait_for_new_clients(within_s)
 
     def drain(self) -> None:
         """Accept no new connections, and close each connection after its next response."""
-        self.is_draining = True
         if self._server is not None:
             self._server.drain()
 
@@ -178,113 +150,57 @@ class GoServer:
         if server is not None:
             await server.stop(grace_s)
 
-    # Called by connections.
+    # Called by connections; see `net.http.Handler`.
 
-    def plan(self, head: RequestHead) -> _Plan:
-        """Return how to respond to a request."""
-        return _Plan(self, head, self.body_bytes_max)
-
-    def refuse(self, status: HTTPStatus, detail: str) -> bytes:
-        """Return the response to an invalid request, with the text that Go's server sends."""
-        if status == HTTPStatus.SERVICE_UNAVAILABLE:
-            # Clients retry if the connection is closed; many of them exit after an error status.
-            return b""
-        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            return _message(self._too_large, is_last=True)
-        text = _REFUSALS.get(status, "400 Bad Request")
-        response = GoResponse(int(text[:3]), text.encode(), (("Content-Type", TEXT),))
-        return _message(response, is_last=True)
-
-
-class _Plan(NamedTuple):
-    """See `http.connection.Plan`."""
-
-    server: GoServer
-    head: RequestHead
-    body_bytes_max: int
-    wants_body: bool = True
-    is_cacheable: bool = False
-
-    @property
-    def is_health_check(self) -> bool:
-        """Whether the request is served in any case."""
-        return self.head.target in self.server.health_checks
-
-    def start(self, connection: Connection, body: bytes, own: str | None) -> None:
-        """Start the handler."""
-        server, head = self.server, self.head
-        waits = server.waits is not None and server.waits(head.target)
-        if waits and connection.has_ended:
-            connection.force_close()
-        else:
-            connection.exchange = _Exchange(server, head, connection, body, waits=waits)
-
-
-class _Exchange:
-    """One request in progress."""
-
-    __slots__ = ("_body", "_connection", "_head", "_server", "_task", "waits")
-
-    def __init__(
-        self,
-        server: GoServer,
-        head: RequestHead,
-        connection: Connection,
-        body: bytes,
-        *,
-        waits: bool,
-    ):
-        self.waits = waits
-        self._server = server
-        self._head = head
-        self._connection = connection
-        self._body = body
-        self._task = asyncio.get_running_loop().create_task(self._run())
-
-    def abandon(self) -> None:
-        """Cancel the handler, because the client has disconnected."""
-        self._task.cancel()
-
-    async def _run(self) -> None:
-        server, connection = self._server, self._connection
+    async def handle(
+        self, request: web.BaseRequest, head: RequestHead, connection: Connection
+    ) -> web.Response:
+        """Return the response to a request."""
+        body = await connection.read_body(request, self._body_bytes_max)
+        if self._waits is not None and self._waits(head.path) and not connection.begin_wait():
+            raise ConnectionResetError
+        self.in_progress += 1
         try:
-            response = await self._respond()
+            return _encode(await self._respond(head, connection.peer, body))
         except (CoterieError, TimeoutError) as error:
-            _log.info("request failed; connection closed", front=server.name, reason=str(error))
-            connection.force_close()
-            return
-        except Exception:  # noqa: BLE001 - an error must not affect other connections
-            _log.exception("internal error; connection closed", front=server.name)
-            connection.force_close()
-            return
-        is_last = response.closes or server.is_draining or connection.is_at_end
-        data = _message(response, is_last=is_last, without_body=self._head.method == "HEAD")
-        connection.respond(data, is_last=is_last)
+            _log.info("request failed; connection closed", front=self.name, reason=str(error))
+            raise ConnectionAbortedError from None
+        finally:
+            self.in_progress -= 1
 
-    async def _respond(self) -> GoResponse:
-        head = self._head
-        if reason := self._server.refusal(head):
+    async def _respond(self, head: RequestHead, peer: str, body: bytes) -> GoResponse:
+        if reason := self._refusal(head):
             return error_response(reason, HTTPStatus.FORBIDDEN)
-        target, _, raw_query = head.target.partition("?")
-        if target.startswith(("http://", "https://")):
-            _, slash, rest = target.partition("://")[2].partition("/")
-            target = slash + rest or "/"
-        if target == "*" and head.method == "OPTIONS":
+        if head.path == "*" and head.method == "OPTIONS":
             return GoResponse()
         try:
-            path = queries.unescape(target)
-        except queries.BadEscape:
-            return GoResponse(400, b"400 Bad Request", (("Content-Type", TEXT),), closes=True)
+            path = queries.unescape(head.path)
+        except queries.BadEscape as error:
+            raise HttpError(HTTPStatus.BAD_REQUEST, str(error)) from None
         request = GoRequest(
             method=head.method,
             path=path,
-            raw_path=target,
-            raw_query=raw_query,
+            raw_path=head.path,
+            raw_query=head.query,
             headers=_Fields(head),
-            peer=self._connection.peer,
-            body=self._body,
+            peer=peer,
+            body=body,
         )
-        return await self._server.serve(request)
+        return await self._serve(request)
+
+    def refuse(self, error: HttpError) -> web.Response | None:
+        """Return the response to a refused request, with the text that Go's server sends."""
+        status = error.status
+        if status == HTTPStatus.SERVICE_UNAVAILABLE:
+            # Clients retry if the connection is closed; many of them exit after an error status.
+            return None
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            return _encode(self._too_large)
+        return _encode(text_response(f"{status.value} {status.phrase}", status))
+
+    def is_health_check(self, head: RequestHead) -> bool:
+        """Return whether a request is served in any case."""
+        return head.path in self._health_checks
 
 
 class _Fields(Mapping[str, str]):
@@ -303,44 +219,9 @@ class _Fields(Mapping[str, str]):
         return len(self._head.fields)
 
 
-class GoHeads(HeadReader):
-    """Reads heads as Go does: any word is a method, paths may contain any byte, LF ends a line."""
-
-    _END: Final = re.compile(rb"\r?\n\r?\n")
-    _LINE: Final = re.compile(
-        rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) ([^\x00-\x20\x7f]+) HTTP/(1\.[01])\r?(?:\n|\Z)"
-    )
-    _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
-
-    def find(self, data: bytes, start: int = 0) -> tuple[int, int]:
-        found = self._END.search(data, start)
-        return found.span() if found else (-1, -1)
-
-    def read(self, line: bytes) -> RequestReader:
-        first = self._LINE.match(line)
-        if first is None:
-            raise BadHead("the request line is not valid")
-        method, target, version = first.groups()
-        message = RequestReader(fields_max=self.fields_max, is_lenient=True)
-        message.feed(b"GET / HTTP/%b\r\n%b\r\n\r\n" % (version, line[first.end() :]))
-        assert message.head is not None
-        message.head = message.head._replace(
-            method=method.decode(),
-            target=self._BEYOND_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], target).decode(),
-        )
-        return message
-
-    def check(self, data: bytes) -> None:
-        if b"\n" in data and self._LINE.match(data) is None:
-            raise BadHead("the request line is not valid")
-
-
-def _message(response: GoResponse, *, is_last: bool, without_body: bool = False) -> bytes:
-    """Return a response as Go's server writes it, without the field Server."""
-    fields = "".join(f"{name}: {value}\r\n" for name, value in response.headers)
-    end = "Connection: close\r\n\r\n" if is_last else "\r\n"
-    head = (
-        f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}\r\n{fields}"
-        f"Content-Length: {len(response.body)}\r\nDate: {date()}\r\n{end}"
-    )
-    return head.encode("utf-8", "surrogateescape") + (b"" if without_body else response.body)
+def _encode(response: GoResponse) -> web.Response:
+    headers = (*response.headers, ("Server", SERVER))
+    encoded = web.Response(status=response.status, body=response.body, headers=headers)
+    if response.closes:
+        encoded.force_close()
+    return encoded

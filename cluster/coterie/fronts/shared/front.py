@@ -23,7 +23,7 @@ class FrontContext:
         wall_ms: milliseconds since 1970, for the protocols only, never for leases.
         random_bytes: returns this number of unpredictable bytes.
         version: of Coterie.
-        hosts: names of this node for browsers, in lower case; see `http.browsers`.
+        hosts: names of this node for browsers, in lower case; see `net.browsers`.
         secrets: of the cluster: the first one is used, and all are accepted. They can change.
     """
 

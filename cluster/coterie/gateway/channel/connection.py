@@ -1,6 +1,6 @@
 """One channel and its operations.
 
-An operation is an `ApiExchange` with another format of the response, so it takes the same steps as an
+An operation is an `Exchange` with another format of the response, so it takes the same steps as an
 HTTP request.
 """
 
@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
@@ -23,20 +23,18 @@ from coterie.api.channel import (
 )
 from coterie.api.schema.base import Command
 from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
-from coterie.gateway import rendering
+from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
-from coterie.gateway.exchange import CLIENT_GONE_STATUS, ApiExchange, RoutePlan
+from coterie.gateway.channel.pushes import SessionPushes
+from coterie.gateway.exchange import CLIENT_GONE_STATUS, Exchange
+from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest
-from coterie.gateway.operations.route import Stream
+from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import Problem, Response
 from coterie.net import websocket
-from coterie.net.connection import UNREAD_BYTES_HIGH, Connection
-from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES
+from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
-
-if TYPE_CHECKING:
-    from coterie.gateway.channel.handler import ChannelHandler
 
 _TURN_STEPS: Final = 16
 """Frames and operations that a channel processes before the next channel has its turn."""
@@ -55,42 +53,50 @@ _FLUSH_BYTES: Final = 64 * 1024
 
 
 class Channel:
-    """A connection after its upgrade; see `http.connection.Upgraded`.
+    """A connection after its upgrade; see `net.http.Upgraded`.
+
+    Args:
+        authorization: the header field of the handshake, for operations without their own.
+        find_call: returns route, path and query of an operation, or raises a Problem.
+        schedule: has `take_turn` called until there is no more work.
 
     Attributes:
-        authorization: the header field of the handshake, for operations without their own.
         is_identified: an operation has had a valid token, or access control is off.
         sessions: those whose pushes it gets.
-        urgent_work: of its keepalives, releases and other urgent commands in progress.
-        postponed: steps for the next turn; there is none while the client does not read.
     """
-
-    waits = True
 
     def __init__(
         self,
-        handler: ChannelHandler,
+        context: Context,
         connection: Connection,
-        authorization: str | None,
+        pushes: SessionPushes,
+        *,
+        authorization: bytes | None,
         is_cbor: bool,
+        find_call: Callable[[str], tuple[Route, str, str]],
+        schedule: Callable[[Channel], None],
+        on_closed: Callable[[Channel], None],
     ) -> None:
-        self.handler = handler
         self.connection = connection
-        self.authorization = authorization
+        self.pushes = pushes
         self.is_cbor = is_cbor
-        self.is_identified = not handler.site.context.principals.is_on
+        self.is_identified = not context.principals.is_on
         self.sessions: set[str] = set()
-        self.postponed: deque[Callable[[], None]] = deque()
-        self.urgent_work = 0
+        self._context = context
+        self._find_call = find_call
+        self._schedule = schedule
+        self._on_closed = on_closed
+        self._fields = {} if authorization is None else {b"authorization": authorization}
+        # Steps for the next turn; there is none while the client does not read.
+        self._postponed: deque[Callable[[], None]] = deque()
+        # Of keepalives, releases and other urgent commands in progress.
+        self._urgent_work = 0
         self._watches: set[int] = set()
         self._watching = asyncio.Lock()
-        self._context = handler.site.context
         self._frames = websocket.FrameReader(MESSAGE_BYTES_MAX)
         # The rest of the last message, and its whole size.
         self._items: deque[Item[bytes]] = deque()
         self._message_bytes = 0
-        # `BUFFERS` contains the connection.
-        self._is_counted = False
         self._operations: dict[int, ChannelExchange] = {}
         self._bodies_bytes = 0
         # At most so many of the node's commands in progress were cancelled here.
@@ -98,31 +104,37 @@ class Channel:
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
         self._is_closed = False
+        self._closed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Take over the connection, and return when the channel is closed."""
+        self.connection.on_lost = self._abandon
+        self.connection.upgrade(self)
+        await self._closed.wait()
 
     # ---- called by the connection
 
     def data_received(self, data: bytes) -> None:
         """Buffer the data until this channel has its turn."""
         self._frames.feed(data)
-        if self._frames.buffered > UNREAD_BYTES_HIGH:
+        if self._frames.buffered > UNREAD_BYTES_MAX:
             self.connection.hold_reading(True)
         self._count_buffered()
-        self.handler.schedule(self)
+        self._schedule(self)
 
     def resume_writing(self) -> None:
         """Continue, because the client reads again."""
-        self.handler.schedule(self)
+        self._schedule(self)
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Abandon all operations."""
         self._is_closed = True
         for operation in self._operations.values():
             operation.abandon()
         self._operations.clear()
         for session in list(self.sessions):
-            self.handler.pushes.unsubscribe(session)
-        self.handler.channels.discard(self)
-        BUFFERS.update(self.connection, 0)
+            self.pushes.unsubscribe(session)
+        self._on_closed(self)
 
     # ---- receiving
 
@@ -132,11 +144,11 @@ class Channel:
         try:
             while left > 0:
                 left -= 1
-                if self._is_closed or self.connection.is_writing_held:
+                if self._is_closed or self.connection.writing_paused:
                     return False
-                if self.postponed:
-                    self.postponed.popleft()()
-                elif self.urgent_work >= _URGENT_WORK_MAX:
+                if self._postponed:
+                    self._postponed.popleft()()
+                elif self._urgent_work >= _URGENT_WORK_MAX:
                     return False
                 elif self._items:
                     item = self._items.popleft()
@@ -160,15 +172,23 @@ class Channel:
         """
         async with self._watching:
             turn = asyncio.Event()
-            self.postponed.append(turn.set)
-            self.handler.schedule(self)
+            self.postpone(turn.set)
             await turn.wait()
 
+    def postpone(self, step: Callable[[], None]) -> None:
+        """Run a step in a later turn, when the client reads."""
+        self._postponed.append(step)
+        self._schedule(self)
+
+    def add_urgent_work(self, work: int) -> None:
+        """Count the start of an urgent command, or with negative work, its end."""
+        if self._urgent_work >= _URGENT_WORK_MAX:
+            self._schedule(self)
+        self._urgent_work += work
+
     def _count_buffered(self) -> None:
-        size = self._frames.buffered + (self._message_bytes if self._items else 0)
-        if self._is_counted or size > UNCOUNTED_BYTES:
-            self._is_counted = size > 0
-            BUFFERS.update(self.connection, size)
+        message_bytes = self._message_bytes if self._items else 0
+        self.connection.count_buffered(self._frames.buffered + message_bytes)
 
     def _receive(self, opcode: int, payload: bytes) -> None:
         if opcode in {websocket.TEXT, websocket.BINARY}:
@@ -183,6 +203,7 @@ class Channel:
         elif opcode == websocket.PING:
             self.connection.send(websocket.frame(websocket.PONG, payload))
         elif opcode == websocket.CLOSE:
+            websocket.check_close(payload)
             self._close(websocket.NORMAL, "")
 
     def _start(self, item: Item[bytes]) -> None:
@@ -197,25 +218,26 @@ class Channel:
             reason = f"id {id} is in use; give each operation its own id"
             raise websocket.BadMessage(websocket.INVALID_DATA, reason)
         try:
-            plan = self.handler.plan_of(item, self)
-            self._check_limits(plan, size)
+            route, path, query = self._find_call(item.call)
+            self._check_limits(route, size)
         except Problem as problem:
-            self.handler.site.nowhere(problem.status, 0.0)
-            response = rendering.of_problem(problem, self.is_cbor)
-            self.respond(id, response, self._context.node.applied_index)
+            self._context.unrouted_metrics.done(problem.status, 0.0)
+            self.respond(id, problem.response(self.is_cbor), self._context.node.applied_index)
             return
         if not operations:
             self.connection.set_idle(False)
-        operation = operations[id] = ChannelExchange(plan, self, id, size)
+        fields = self._fields if item.headers is None else self._fields | item.headers.fields()
+        head = RequestHead(route.method, path, query, fields)
+        operation = operations[id] = ChannelExchange(self._context, self, route, head, id, size)
         self._bodies_bytes += size
-        if type(plan.service.route) is Stream:
+        if type(route) is Stream:
             self._watches.add(id)
-        operation.start(item.body, item.key)
+        operation.start(item.body, replies.CBOR if self.is_cbor else replies.JSON, item.key)
 
-    def _check_limits(self, plan: RoutePlan, size: int) -> None:
-        if size > plan.body_bytes_max:
-            raise Problem("too_large", f"the body is longer than {plan.body_bytes_max} bytes")
-        if len(self._watches) >= WATCHES_MAX and type(plan.service.route) is Stream:
+    def _check_limits(self, route: Route, size: int) -> None:
+        if size > route.body_bytes_max:
+            raise Problem("too_large", f"the body is longer than {route.body_bytes_max} bytes")
+        if len(self._watches) >= WATCHES_MAX and type(route) is Stream:
             self._context.hub.refused += 1
             detail = f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
             raise Problem("overloaded", detail)
@@ -251,7 +273,7 @@ class Channel:
 
     def _send(self, item: bytes) -> None:
         if not self._unsent:
-            self.handler.site.after_responses(self._flush_or_close)
+            self._context.scheduler.after_responses(self._flush_or_close)
         self._unsent.append(item)
         self._unsent_bytes += len(item)
         if self._unsent_bytes > _FLUSH_BYTES:
@@ -270,12 +292,12 @@ class Channel:
 
     def _close(self, code: int, reason: str) -> None:
         self._flush()
-        self.abandon()
-        self.connection.set_idle(False)
-        self.connection.respond(websocket.close_frame(code, reason), is_last=True)
+        self._abandon()
+        self.connection.send(websocket.close_frame(code, reason))
+        self._closed.set()
 
 
-class ChannelExchange(ApiExchange):
+class ChannelExchange(Exchange):
     """An operation in progress.
 
     Attributes:
@@ -284,8 +306,16 @@ class ChannelExchange(ApiExchange):
 
     __slots__ = ("_id", "_token", "_urgent_work", "channel", "size")
 
-    def __init__(self, plan: RoutePlan, channel: Channel, id: int, size: int) -> None:
-        super().__init__(plan, channel.connection)
+    def __init__(
+        self,
+        context: Context,
+        channel: Channel,
+        route: Route,
+        head: RequestHead,
+        id: int,
+        size: int,
+    ) -> None:
+        super().__init__(context, channel.connection, route, head, channel.is_cbor)
         self.channel = channel
         self.size = size
         self._id = id
@@ -293,9 +323,9 @@ class ChannelExchange(ApiExchange):
         # The fencing token in the request.
         self._token: int | None = None
 
-    def _read(self, body: bytes) -> ParsedRequest:
-        request = super()._read(body)
-        self.channel.is_identified |= self._plan.is_guarded
+    def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
+        request = super()._parse(body, content_type)
+        self.channel.is_identified |= self._is_guarded
         self._token = getattr(request.body, "token", None)
         return request
 
@@ -303,7 +333,7 @@ class ChannelExchange(ApiExchange):
         super()._submit(command, key, fingerprint)
         if command.is_urgent and not self.waits:
             self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
-            self.channel.urgent_work += self._urgent_work
+            self.channel.add_urgent_work(self._urgent_work)
 
     def cancel(self) -> None:
         """Abandon it. An urgent command continues, so that it counts until the node has replied."""
@@ -311,36 +341,34 @@ class ChannelExchange(ApiExchange):
             self._handle = None
         self.abandon(is_cancelled=True)
 
-    def answer(self, reply: Reply, stale_ms: int | None = None) -> None:
+    def respond(self, reply: Reply) -> None:
         """Respond as soon as the client reads, and subscribe to the sessions that were renewed."""
         if self._urgent_work:
-            if self.channel.urgent_work >= _URGENT_WORK_MAX:
-                self.channel.handler.schedule(self.channel)
-            self.channel.urgent_work -= self._urgent_work
+            self.channel.add_urgent_work(-self._urgent_work)
             self._urgent_work = 0
         if self.is_abandoned:
             return
-        if self.connection.is_writing_held:
+        if self.connection.writing_paused:
             # A slow client must not use up the limits of the node.
             self._leave()
-            step = partial(self.answer, reply, stale_ms)
-            self.channel.postponed.append(partial(self._plan.site.defer, self, step))
+            step = partial(self.respond, reply)
+            self.channel.postpone(partial(self._context.scheduler.defer, self, step))
             return
-        super().answer(reply, stale_ms)
+        super().respond(reply)
         outcome = reply.outcome if type(reply) is RequestAnswered else None
         if type(outcome) is SessionRenewed or type(outcome) is SessionOpened:
-            self.channel.handler.pushes.subscribe(outcome.session, self)
+            self.channel.pushes.subscribe(outcome.session, self.channel, self)
         elif type(outcome) is SessionsRenewed:
             for session, _, _ in outcome.renewed:
-                self.channel.handler.pushes.subscribe(session, self)
+                self.channel.pushes.subscribe(session, self.channel, self)
 
     def _send(self, response: Response, index: int) -> None:
         channel, token = self.channel, response.token or self._token
         if token and channel.sessions and response.status < 300:
-            channel.handler.pushes.responded(channel, index, token)
+            channel.pushes.responded(channel, index, token)
         channel.respond(self._id, response, index)
 
-    async def _send_stream(self, events: AsyncIterator[bytes]) -> None:
+    async def _send_events(self, events: AsyncIterator[bytes]) -> None:
         channel = self.channel
         async for data in events:
             await channel.until_turn()

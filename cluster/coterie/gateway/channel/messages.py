@@ -27,6 +27,11 @@ class Headers(msgspec.Struct, frozen=True):
     authorization: Text | None = None
     traceparent: Text | None = None
 
+    def fields(self) -> dict[bytes, bytes]:
+        """Return those that are given, as in a `RequestHead`."""
+        given = msgspec.structs.asdict(self).items()
+        return {name.encode(): value.encode() for name, value in given if value is not None}
+
 
 class Item(msgspec.Struct, Generic[B], array_like=True):
     """An operation, or its cancellation. After `parse`, the body is encoded, or empty."""

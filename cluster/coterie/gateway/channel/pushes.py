@@ -7,7 +7,7 @@ is stored for them.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
@@ -15,11 +15,9 @@ from sortedcontainers import SortedList
 from coterie.api.channel import SESSIONS_MAX
 from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.events.matching import event_fields
-from coterie.gateway.exchange import ApiHandler
+from coterie.gateway.exchange import Exchange
+from coterie.gateway.operations.context import Context
 from coterie.machine.kernel.events import Event
-
-if TYPE_CHECKING:
-    from coterie.gateway.channel.connection import Channel, ChannelExchange
 
 PUSHES_MAX: Final = 2_000
 """Limit of events, and of warnings, after one round of the node. The end of a session is always pushed."""
@@ -32,31 +30,39 @@ _LOSSES: Final = frozenset({"expired", "closed", "ending", "lost", "revoked"})
 _CHANGES: Final = frozenset({"granted", "released"})
 
 
+class Subscriber(Protocol):
+    """A channel; see `connection.Channel`."""
+
+    sessions: set[str]
+
+    def push(self, id: int, name: str, data: object, index: int | None) -> None: ...
+
+
 @dataclass(slots=True)
 class _Subscription:
     """The last renewal of a session, and the cluster time at which to check its deadline."""
 
-    renewal: ChannelExchange
+    channel: Subscriber
+    renewal: Exchange
     check_ms: int | None = None
 
 
 class SessionPushes:
     """The sessions of all channels of a node."""
 
-    def __init__(self, site: ApiHandler) -> None:
-        self._site = site
-        self._node = site.context.node
+    def __init__(self, context: Context) -> None:
+        self._scheduler = context.scheduler
+        self._node = context.node
         self._subscriptions: dict[str, _Subscription] = {}
         # Pairs of `check_ms` and session.
         self._checks = SortedList()
         # Log position and token of the responses since the last examination.
-        self._responded: dict[tuple[int, int], Channel] = {}
+        self._responded: dict[tuple[int, int], Subscriber] = {}
         self._seen = 0
         self.close = self._node.on_applied(self._on_applied)
 
-    def subscribe(self, session: str, renewal: ChannelExchange) -> None:
+    def subscribe(self, session: str, channel: Subscriber, renewal: Exchange) -> None:
         """Push to the channel of an operation that has opened or renewed the session."""
-        channel = renewal.channel
         if session in channel.sessions:
             subscription = self._subscriptions[session]
             subscription.renewal = renewal
@@ -67,7 +73,7 @@ class SessionPushes:
             if len(channel.sessions) >= SESSIONS_MAX:
                 return
             channel.sessions.add(session)
-            subscription = self._subscriptions[session] = _Subscription(renewal)
+            subscription = self._subscriptions[session] = _Subscription(channel, renewal)
         if subscription.check_ms is None:
             self._check(session)
 
@@ -75,18 +81,18 @@ class SessionPushes:
         """Stop the pushes of a session, if there are any."""
         subscription = self._subscriptions.pop(session, None)
         if subscription is not None:
-            subscription.renewal.channel.sessions.remove(session)
+            subscription.channel.sessions.remove(session)
             if subscription.check_ms is not None:
                 self._checks.remove((subscription.check_ms, session))
 
-    def responded(self, channel: Channel, index: int, token: int) -> None:
+    def responded(self, channel: Subscriber, index: int, token: int) -> None:
         """Do not push a grant or a release that the channel has got as a response."""
         if index > self._seen:
             self._responded[index, token] = channel
 
     def _on_applied(self) -> None:
         if self._subscriptions:
-            self._site.after_responses(self._examine)
+            self._scheduler.after_responses(self._examine)
 
     def _examine(self) -> None:
         """Push the events of new log entries, and the warnings that are due."""
@@ -113,7 +119,7 @@ class SessionPushes:
 
     def _is_news(self, subscription: _Subscription, index: int, event: Event) -> bool:
         if event.what in _CHANGES and event.kind in HELD_KINDS:
-            return self._responded.get((index, event.token)) is not subscription.renewal.channel
+            return self._responded.get((index, event.token)) is not subscription.channel
         return event.what in _LOSSES
 
     def _check(self, id: str) -> None:
@@ -134,5 +140,5 @@ class SessionPushes:
 
     def _push(self, subscription: _Subscription, name: str, data: object, index: int) -> None:
         renewal = subscription.renewal
-        if not renewal.connection.is_writing_held and not renewal.has_new_rights():
-            renewal.channel.push(0, name, data, index)
+        if not renewal.connection.writing_paused and not renewal.has_new_rights():
+            subscription.channel.push(0, name, data, index)

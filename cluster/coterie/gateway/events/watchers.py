@@ -114,10 +114,12 @@ class Hub:
         refused, cut: number of watchers that were refused, or were too slow.
     """
 
-    def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, *, most: int) -> None:
+    def __init__(
+        self, node: NodeApi, loop: asyncio.AbstractEventLoop, *, watchers_max: int
+    ) -> None:
         self._node = node
         self._loop = loop
-        self._most = most
+        self._watchers_max = watchers_max
         self._watchers: SubscriberIndex[Watcher] = SubscriberIndex()
         self._entries: deque[EntryEvents] = deque(maxlen=ENTRIES_KEPT)
         self._unsubscribe = node.on_applied(self._on_applied)
@@ -147,11 +149,11 @@ class Hub:
         """
         if self.is_closing:
             raise Problem("shutting_down", "this node is shutting down; watch another one")
-        if len(self) >= self._most:
+        if len(self) >= self._watchers_max:
             self.refused += 1
             raise Problem(
                 "overloaded",
-                f"this node has {self._most} watchers; try another one, or again in a moment",
+                f"this node has {self._watchers_max} watchers; try another one, or again in a moment",
             )
         self._look()
         watcher = Watcher(self, wanted, self.seen if after is None else after)

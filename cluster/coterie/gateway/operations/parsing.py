@@ -234,12 +234,8 @@ def check_session(text: str, field: str = "session") -> str:
     Raises:
         Problem: empty, over 100 characters, or with control characters.
     """
-    size = len(text)
-    # As in check_name: a call would cost more than the checks.
-    if 0 < size <= NAME_BYTES_MAX // 4 and text.isprintable():
-        return text
-    if size > SESSION_ID_LENGTH_MAX:
-        raise bad_request(field, f"is not a valid session id: {size} characters")
+    if len(text) > SESSION_ID_LENGTH_MAX:
+        raise bad_request(field, f"is not a valid session id: {len(text)} characters")
     return check_name(text, field)
 
 
@@ -403,6 +399,36 @@ class QueryReader:
             return self._known[name].parse(text)
         except ValueError as error:
             raise bad_request(name, str(error)) from None
+
+
+class PathReader:
+    """Extracts the names from the paths of a route.
+
+    It decodes strictly, unlike the router. Otherwise, two different paths could have the same name.
+    """
+
+    __slots__ = ("_positions",)
+
+    def __init__(self, path: str):
+        self._positions = [
+            (index, segment[1:-1])
+            for index, segment in enumerate(path.split("/"))
+            if segment.startswith("{")
+        ]
+
+    def read(self, raw_path: str) -> Mapping[str, str]:
+        """Return the decoded names.
+
+        Args:
+            raw_path: path of the request line without its query, still percent-encoded.
+
+        Raises:
+            Problem: a segment is not percent-encoded UTF-8.
+        """
+        segments = raw_path.split("/")
+        if "%" not in raw_path and raw_path.isascii():
+            return {field: segments[index] for index, field in self._positions}
+        return {field: path_segment(segments[index], field) for index, field in self._positions}
 
 
 def path_segment(raw: str, field: str) -> str:

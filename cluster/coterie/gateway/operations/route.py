@@ -1,14 +1,15 @@
 """Routes: method, path, parameters and responses of each operation.
 
-The server (`server.py`) and the OpenAPI document (`openapi.py`) are both made from them, and therefore
+The server (`server.py`) and the OpenAPI document (`openapi/`) are both made from them, and therefore
 always agree.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cached_property
 from typing import TypeAlias
 
 import msgspec
@@ -18,14 +19,14 @@ from coterie.api.schema.operations import BODY_BYTES_MAX, CONSISTENCY, Body, Not
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
-from coterie.gateway.operations.parsing import ParsedRequest, path_segment
+from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, PathReader, QueryReader
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
 
 
 class Lane(IntEnum):
-    """The limit of requests in progress that applies to a request; see `admission.py`."""
+    """The limit of requests in progress that applies to a request; see `lanes.py`."""
 
     ORDINARY = 0
     WAIT = 1
@@ -33,7 +34,7 @@ class Lane(IntEnum):
     FREE = 3
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Route:
     """An operation of the HTTP API. The subclasses define how requests are processed.
 
@@ -69,6 +70,21 @@ class Route:
     ignores_query: bool = False
     is_open: bool = False
 
+    @cached_property
+    def path_reader(self) -> PathReader:
+        """The parser of the names in its paths."""
+        return PathReader(self.path)
+
+    @cached_property
+    def query_reader(self) -> QueryReader:
+        """The parser of its query strings."""
+        return QueryReader(self.query)
+
+    @cached_property
+    def body_reader(self) -> BodyReader:
+        """The parser of its bodies."""
+        return BodyReader(self.body)
+
     @property
     def is_audited(self) -> bool:
         """Whether its requests are in the audit log: all that change something, except keepalives."""
@@ -87,7 +103,7 @@ class Route:
         return (*COMMON_CODES, *self.codes)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Write(Route):
     """A replicated command. Requests may have an Idempotency-Key.
 
@@ -126,7 +142,7 @@ class ReadContext:
 View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Read(Route):
     """A read of the state, linearizable unless the client requests `consistency=stale`.
 
@@ -144,7 +160,7 @@ class Read(Route):
         return (*COMMON_CODES, *CLUSTER_CODES, *self.codes, *codes)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Local(Route):
     """A request that needs no command and no view of the replicated state.
 
@@ -155,7 +171,7 @@ class Local(Route):
     act: Callable[[NodeApi, ParsedRequest], Awaitable[Response]]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Stream(Route):
     """A stream of events. Its start is linearizable unless the client requests `consistency=stale`.
 
@@ -172,7 +188,7 @@ class Stream(Route):
         return (*COMMON_CODES, *CLUSTER_CODES, "shutting_down", *self.codes)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Backup(Route):
     """The whole state as a file. It includes every write that was acknowledged before the request."""
 
@@ -184,38 +200,3 @@ class Backup(Route):
 def read_query(*query: Query) -> tuple[Query, ...]:
     """Return the given parameters and `consistency`, which all reads have."""
     return (*query, CONSISTENCY)
-
-
-class PathReader:
-    """Extracts the names from the paths of a route.
-
-    It decodes strictly, unlike the router. Otherwise, two different paths could have the same name.
-    """
-
-    __slots__ = ("_places",)
-
-    def __init__(self, path: str):
-        self._places = [
-            (index, segment[1:-1])
-            for index, segment in enumerate(path.split("/"))
-            if segment.startswith("{")
-        ]
-
-    def read(self, raw_path: str) -> Mapping[str, str]:
-        """Return the decoded names.
-
-        Args:
-            raw_path: path of the request line without its query, still percent-encoded.
-
-        Raises:
-            Problem: a segment is not percent-encoded UTF-8.
-        """
-        if not self._places:
-            return _NO_NAMES
-        segments = raw_path.split("/")
-        if "%" not in raw_path and raw_path.isascii():
-            return {field: segments[index] for index, field in self._places}
-        return {field: path_segment(segments[index], field) for index, field in self._places}
-
-
-_NO_NAMES: Mapping[str, str] = {}

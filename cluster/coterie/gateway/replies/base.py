@@ -19,6 +19,9 @@ PROBLEM_CBOR: Final = "application/problem+cbor"
 OUR_FAULT_STATUS_MIN: Final = 500
 TYPE_PREFIX: Final = "urn:coterie:problem:"
 
+CLUSTER_HEADER: Final = "Coterie-Cluster"
+STALE_HEADER: Final = "Coterie-Stale-Ms"
+
 # Problem codes of all operations, and of those that need the cluster.
 COMMON_CODES: Final = ("bad_request", "too_large", "unsupported_media_type", "overloaded")
 ACCESS_CODES: Final = ("access_token_missing", "access_token_invalid", "forbidden")
@@ -26,7 +29,7 @@ CLUSTER_CODES: Final = ("no_leader", "timeout")
 
 
 class Response(msgspec.Struct, frozen=True, gc=False):
-    """A successful response.
+    """A response, independent of the protocol that sends it.
 
     Attributes:
         status: HTTP status.
@@ -93,6 +96,14 @@ class Problem(Exception):
             "definite": self.definite,
             **self.reason,
         }
+
+    def response(self, is_cbor: bool) -> Response:
+        """Return the response that reports it."""
+        fields = tuple(self.headers.items())
+        if self.kind.retry_after_s is not None:
+            fields += (("Retry-After", str(self.kind.retry_after_s)),)
+        raw = encode(self.document(), is_cbor), PROBLEM_CBOR if is_cbor else PROBLEM_JSON
+        return Response(self.status, raw=raw, fields=fields)
 
 
 class BadRequestReason(msgspec.Struct, frozen=True):

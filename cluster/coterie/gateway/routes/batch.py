@@ -21,8 +21,8 @@ from coterie.api.schema.base import Command
 from coterie.api.schema.operations import BODY_BYTES_LIMIT, Body
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.operations.operation_ids import former_id
-from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, QueryReader, bad_request
-from coterie.gateway.operations.route import PathReader, Route, Write
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request
+from coterie.gateway.operations.route import Route, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.batch import BatchDone, BatchResult
@@ -56,15 +56,12 @@ class BatchBody(Body, frozen=True):
 
 
 class _Call(NamedTuple):
-    """A route, and the parsers for its requests in a batch."""
+    """A route, and the names of its fields in a batch."""
 
     route: Write
     operation: str
-    path: PathReader
     names: tuple[str, ...]
-    body: BodyReader
     fields: frozenset[str]
-    query: QueryReader
     queries: frozenset[str]
 
 
@@ -83,11 +80,8 @@ class _Calls:
             call = _Call(
                 route,
                 route.operation,
-                PathReader(route.path),
                 tuple(re.findall(r"{(\w+)}", route.path)),
-                BodyReader(route.body),
                 frozenset(route.body.__struct_encode_fields__),
-                QueryReader(route.query),
                 frozenset(query.name for query in route.query),
             )
             self._by_operation[call.operation] = call
@@ -171,13 +165,13 @@ class _Calls:
         if call is None:
             raise _no_call(spelled)
         if space:
-            path = call.path.read(raw_path)
+            path = call.route.path_reader.read(raw_path)
         else:
             path = {name: _text(fields, name) for name in call.names}
-        query = dict(call.query.read(raw_query))
+        query = dict(call.route.query_reader.read(raw_query))
         for name in [name for name in fields if name in call.queries - call.fields]:
-            query[name] = call.query.parse(name, _text(fields, name))
-        return call, ParsedRequest(path, call.body.convert(_body(call, fields)), query)
+            query[name] = call.route.query_reader.parse(name, _text(fields, name))
+        return call, ParsedRequest(path, call.route.body_reader.convert(_body(call, fields)), query)
 
 
 def routes(others: Iterable[Route]) -> tuple[Route, ...]:

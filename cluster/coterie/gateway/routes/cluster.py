@@ -15,7 +15,7 @@ import msgspec
 from coterie.api.schema.fields import Payload
 from coterie.api.schema.operations import CONSISTENCY, Body
 from coterie.config.values import parse_address, parse_name
-from coterie.gateway.node_replies import wait_for_reply
+from coterie.gateway.exchange import wait_for_reply
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request
 from coterie.gateway.operations.payloads import to_bytes
 from coterie.gateway.operations.route import Backup, Local, Route

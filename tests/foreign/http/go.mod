@@ -1,0 +1,3 @@
+module coterie.test/foreign/http
+
+go 1.22
