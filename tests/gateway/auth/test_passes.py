@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import base64
+import hmac
 import json
+import subprocess
+import sys
 from typing import Any
 
 import jwt
@@ -13,15 +16,22 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from coterie.api.rooms import Pass, RoomJoined
-from coterie.gateway.auth.passes import KEY_LABEL, Passes, PassInvalid, derived_key, sign, verify
+from coterie.gateway.auth.passes import KEY_LABEL, Passes, PassInvalid, derived_key
 
 KEY, OTHER = b"the first key of these tests" * 3, b"the second key of these tests" * 3
+HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
 
 def part(value: Any) -> str:
     """Encode one part of a JWT."""
     data = value if isinstance(value, bytes) else json.dumps(value).encode()
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def sign(data: bytes, key: bytes) -> str:
+    """Return a JWT with any payload, without a library."""
+    text = f"{part(HEADER)}.{part(data)}"
+    return f"{text}.{part(hmac.digest(key, text.encode(), 'sha256'))}"
 
 
 def claims(room: str, made: int, position: int, wall_ms: int) -> str:
@@ -41,9 +51,15 @@ def test_pyjwt_accepts_a_pass() -> None:
         jwt.decode(text, OTHER, algorithms=["HS256"])
 
 
-def test_a_part_may_end_with_any_character() -> None:
-    for data in (bytes([0, 0, last]) for last in range(64)):
-        assert sign(data, KEY).split(".")[1] == part(data)
+def test_a_pass_has_the_bytes_of_earlier_versions() -> None:
+    text = claims("räume", 1, 2, 3_000)
+    for key in (KEY, KEY[:16]):
+        assert Passes([key]).sign(text) == sign(text.encode(), key)
+
+
+def test_a_node_starts_without_importing_pyjwt() -> None:
+    code = "import sys, coterie.app; print('jwt' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
 
 
 def test_the_same_place_has_the_same_pass() -> None:
@@ -70,16 +86,6 @@ def test_keys_can_be_rotated() -> None:
         new.read(old)
     with pytest.raises(PassInvalid, match="not signed with a key"):
         Passes([KEY]).read(fresh)
-
-
-def test_the_signature_is_that_of_session_queue() -> None:
-    theirs = b'{"exp":1700010800,"iat":1700000000,"sub":10}'
-    assert sign(theirs, b"secret") == (
-        "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9."
-        "eyJleHAiOjE3MDAwMTA4MDAsImlhdCI6MTcwMDAwMDAwMCwic3ViIjoxMH0."
-        "J-4HGO1nrfv5w30CIrAiVVIFxh4uhMxtPdDef_IaVII"
-    )
-    assert verify(sign(theirs, b"secret"), [b"secret"], dict[str, int])["sub"] == 10
 
 
 def test_an_invalid_pass_is_refused() -> None:

@@ -7,12 +7,11 @@ A pass does not expire: its room decides what its place is worth.
 
 from __future__ import annotations
 
-import binascii
 import hashlib
 import hmac
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+import re
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -21,7 +20,7 @@ from coterie.api.rooms import Pass
 PASS_BYTES_MAX: Final = 2048
 KEY_LABEL: Final = b"coterie waiting room passes, version 1"
 
-T = TypeVar("T")
+_COMPACT: Final = re.compile(r"[\w-]+\.[\w-]+\.[\w-]+", re.ASCII)
 
 
 class PassInvalid(Exception):
@@ -29,18 +28,24 @@ class PassInvalid(Exception):
 
 
 class Passes:
-    """Signs with the first key, and accepts signatures of all keys, so that keys can be rotated."""
+    """Signs with the first key, and accepts signatures of all keys, so that keys can be rotated.
+
+    PyJWT is imported for the first pass, so that nodes without waiting rooms start faster.
+    """
 
     __slots__ = ("_keys",)
 
     def __init__(self, keys: Sequence[bytes]):
         if not keys:
             raise ValueError("passes need a key")
-        self._keys = tuple(keys)
+        # HMAC adds the same zeros. PyJWT would warn about keys that the settings allow.
+        self._keys = tuple(key.ljust(32, b"\0") for key in keys)
 
     def sign(self, claims: str) -> str:
         """Return the pass with these claims, given as JSON; the same for the same claims."""
-        return sign(claims.encode(), self._keys[0])
+        import jwt  # noqa: PLC0415 - see above
+
+        return jwt.api_jws.encode(claims.encode(), self._keys[0], "HS256")
 
     def read(self, text: str) -> Pass:
         """Return the claims of a pass.
@@ -48,34 +53,20 @@ class Passes:
         Raises:
             PassInvalid: it was not signed with one of the keys, or has other claims.
         """
-        return verify(text, self._keys, Pass)
+        import jwt  # noqa: PLC0415 - see above
 
-
-def sign(claims: bytes, key: bytes) -> str:
-    """Return a JWT with these claims, given as JSON."""
-    text = b".".join((_HEADER, _encoded(claims)))
-    return b".".join((text, _encoded(_signature(text, key)))).decode()
-
-
-def verify(text: str, keys: Sequence[bytes], kind: type[T]) -> T:
-    """Return the claims of a JWT. The caller checks the times in them.
-
-    Raises:
-        PassInvalid: it was not signed with one of the keys by HS256, or its claims are not a `kind`.
-    """
-    if len(text) > PASS_BYTES_MAX or not text.isascii() or text.count(".") != 2:
-        raise PassInvalid("not a JWT")
-    signed, _, mark = text.rpartition(".")
-    head, _, claims = signed.partition(".")
-    header = _json(_decoded(head), dict[str, Any])
-    if header.get("alg") != "HS256" or "crit" in header:
-        raise PassInvalid("not signed with HS256")
-    signature = _decoded(mark)
-    # Compare with all keys, so that the time does not depend on which one matches.
-    matches = [hmac.compare_digest(_signature(signed.encode(), key), signature) for key in keys]
-    if not any(matches):
+        if len(text) > PASS_BYTES_MAX or not _COMPACT.fullmatch(text):
+            raise PassInvalid("not a JWT")
+        for key in self._keys:
+            try:
+                return msgspec.json.decode(jwt.api_jws.decode(text, key, ["HS256"]), type=Pass)
+            except jwt.InvalidSignatureError:
+                continue
+            except jwt.InvalidTokenError:
+                raise PassInvalid("not a JWT that is signed with HS256") from None
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+                raise PassInvalid("its claims are not those of a pass") from None
         raise PassInvalid("not signed with a key of this cluster")
-    return _json(_decoded(claims), kind)
 
 
 def derived_key(secret: bytes) -> bytes:
@@ -85,33 +76,3 @@ def derived_key(secret: bytes) -> bytes:
     """
     extracted = hmac.digest(bytes(hashlib.sha256().digest_size), secret, "sha256")
     return hmac.digest(extracted, KEY_LABEL + b"\x01", "sha256")
-
-
-def _signature(text: bytes, key: bytes) -> bytes:
-    return hmac.digest(key, text, "sha256")
-
-
-def _encoded(data: bytes) -> bytes:
-    return urlsafe_b64encode(data).rstrip(b"=")
-
-
-def _decoded(text: str) -> bytes:
-    """Decode one part; only its canonical encoding is accepted."""
-    data = text.encode()
-    try:
-        decoded = urlsafe_b64decode(data + b"=" * (-len(data) % 4))
-    except binascii.Error:
-        raise PassInvalid("not a JWT") from None
-    if _encoded(decoded) != data:
-        raise PassInvalid("not a JWT")
-    return decoded
-
-
-def _json(data: bytes, kind: type[T]) -> T:
-    try:
-        return msgspec.json.decode(data, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise PassInvalid("its claims are not those of a pass") from None
-
-
-_HEADER: Final = _encoded(b'{"alg":"HS256","typ":"JWT"}')
