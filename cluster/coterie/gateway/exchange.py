@@ -25,7 +25,16 @@ from coterie.gateway.auth.principals import ANYBODY, NotYetKnown
 from coterie.gateway.events.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
-from coterie.gateway.operations.route import Lane, Local, Read, ReadContext, Route, Stream, Write
+from coterie.gateway.operations.route import (
+    Lane,
+    Local,
+    Read,
+    ReadContext,
+    Route,
+    Stream,
+    Target,
+    Write,
+)
 from coterie.gateway.replies import Problem, Response
 from coterie.machine.undo import undo
 from coterie.net.http import Connection, RequestHead
@@ -44,6 +53,7 @@ class Exchange(ABC):
 
     Args:
         is_cbor: the response is in CBOR.
+        target: the path and query of the head, if the caller has parsed them.
 
     Attributes:
         is_abandoned: the client does not wait for the response any more.
@@ -64,6 +74,7 @@ class Exchange(ABC):
         "_route",
         "_stale_ms",
         "_started",
+        "_target",
         "_task",
         "connection",
         "is_abandoned",
@@ -77,12 +88,14 @@ class Exchange(ABC):
         route: Route,
         head: RequestHead,
         is_cbor: bool,
+        target: Target | None = None,
     ):
         self.connection = connection
         self.waits = self.is_abandoned = False
         self._context = context
         self._route = route
         self._head = head
+        self._target = target
         self._is_cbor = is_cbor
         # There is an access token, or should be one.
         self._is_guarded = not route.is_open and (
@@ -143,8 +156,7 @@ class Exchange(ABC):
 
     def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
         route, head, context = self._route, self._head, self._context
-        names = route.path_reader.read(head.path)
-        query = route.query_reader.read("" if route.ignores_query else head.query)
+        names, query = self._target or route.read_target(head.path, head.query)
         authorization = head.field(b"authorization")
         if self._is_guarded:
             access = context.node.machine.access

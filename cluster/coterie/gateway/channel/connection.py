@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
@@ -30,7 +30,7 @@ from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import CLIENT_GONE_STATUS, Exchange
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest
-from coterie.gateway.operations.route import Route, Stream
+from coterie.gateway.operations.route import Route, Stream, Target
 from coterie.gateway.replies import Problem, Response
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
@@ -51,13 +51,16 @@ _CANCELLED_MAX: Final = 2_048
 
 _FLUSH_BYTES: Final = 64 * 1024
 
+Call: TypeAlias = tuple[Route, str, str, Target | None]
+"""Route, path and query of an operation, and their parsed values if they are valid."""
+
 
 class Channel:
     """A connection after its upgrade; see `net.http.Upgraded`.
 
     Args:
         authorization: the header field of the handshake, for operations without their own.
-        find_call: returns route, path and query of an operation, or raises a Problem.
+        find_call: parses the call of an operation, or raises a Problem.
         schedule: has `take_turn` called until there is no more work.
 
     Attributes:
@@ -73,7 +76,7 @@ class Channel:
         *,
         authorization: bytes | None,
         is_cbor: bool,
-        find_call: Callable[[str], tuple[Route, str, str]],
+        find_call: Callable[[str], Call],
         schedule: Callable[[Channel], None],
         on_closed: Callable[[Channel], None],
     ) -> None:
@@ -218,7 +221,7 @@ class Channel:
             reason = f"id {id} is in use; give each operation its own id"
             raise websocket.BadMessage(websocket.INVALID_DATA, reason)
         try:
-            route, path, query = self._find_call(item.call)
+            route, path, query, target = self._find_call(item.call)
             self._check_limits(route, size)
         except Problem as problem:
             self._context.unrouted_metrics.done(problem.status, 0.0)
@@ -228,7 +231,9 @@ class Channel:
             self.connection.set_idle(False)
         fields = self._fields if item.headers is None else self._fields | item.headers.fields()
         head = RequestHead(route.method, path, query, fields)
-        operation = operations[id] = ChannelExchange(self._context, self, route, head, id, size)
+        operation = operations[id] = ChannelExchange(
+            self._context, self, route, head, target, id, size
+        )
         self._bodies_bytes += size
         if type(route) is Stream:
             self._watches.add(id)
@@ -312,10 +317,11 @@ class ChannelExchange(Exchange):
         channel: Channel,
         route: Route,
         head: RequestHead,
+        target: Target | None,
         id: int,
         size: int,
     ) -> None:
-        super().__init__(context, channel.connection, route, head, channel.is_cbor)
+        super().__init__(context, channel.connection, route, head, channel.is_cbor, target)
         self.channel = channel
         self.size = size
         self._id = id

@@ -10,11 +10,11 @@ import structlog
 from aiohttp import HttpVersion11, web
 
 from coterie.api.channel import CBOR, JSON
-from coterie.gateway.channel.connection import Channel
+from coterie.gateway.channel.connection import Call, Channel
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import bad_request
-from coterie.gateway.operations.route import Route, Stream
+from coterie.gateway.operations.route import Stream
 from coterie.gateway.replies import CLUSTER_HEADER, Problem
 from coterie.net import websocket
 from coterie.net.http import SERVER, Connection, RequestHead
@@ -84,8 +84,8 @@ class ChannelHandler:
             headers[CLUSTER_HEADER] = context.node.cluster_id
         return headers
 
-    def _parse_call(self, call: str) -> tuple[Route, str, str]:
-        """Return route, path and query of an operation.
+    def _parse_call(self, call: str) -> Call:
+        """Parse the method and path of an operation. Most clients repeat theirs, so the result is cached.
 
         Raises:
             Problem: there is no such operation.
@@ -100,7 +100,10 @@ class ChannelHandler:
         is_file = route.method == "GET" and route.answer is None and not isinstance(route, Stream)
         if is_file or method == "HEAD":
             raise bad_request("call", "is not available on a channel; send an HTTP request")
-        return route, path, query
+        try:
+            return route, path, query, route.read_target(path, query)
+        except Problem:
+            return route, path, query, None  # The exchange reports it, and counts it for its route.
 
     def _schedule(self, channel: Channel) -> None:
         """Give a channel turns until it has no more work.

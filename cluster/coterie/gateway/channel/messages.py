@@ -76,18 +76,19 @@ def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
 
 def response_item(id: int, response: Response, index: int, is_cbor: bool) -> bytes:
     """Return the item `[id, status, body, index, headers]`."""
-    body = replies.encode(response.body, is_cbor) if response.raw is None else response.raw[0]
     headers = {name.lower(): value for name, value in response.fields} if response.fields else {}
     if is_cbor:
+        body = replies.encode(response.body, True) if response.raw is None else response.raw[0]
         before, after = cbor.encode((id, response.status)), cbor.encode((index, headers))
         return b"\x85" + before[1:] + body + after[1:]
-    return _encode_json((id, response.status, msgspec.Raw(body.rstrip()), index, headers))
+    value = response.body if response.raw is None else msgspec.Raw(response.raw[0].rstrip())
+    return replies.encode_json((id, response.status, value, index, headers))
 
 
 def push_item(id: int, name: str, data: object, index: int | None, is_cbor: bool) -> bytes:
     """Return the item `[id, name, data, index]`."""
     item = (id, name, data, index)
-    return replies.encode(item, is_cbor) if is_cbor else _encode_json(item)
+    return replies.encode(item, is_cbor) if is_cbor else replies.encode_json(item)
 
 
 def pushes_of(events: bytes) -> Iterator[tuple[str, object, int | None]]:
@@ -107,7 +108,6 @@ def frame_of(items: list[bytes], is_cbor: bool) -> bytes:
     return websocket.frame(websocket.TEXT, b"[%b]" % b",".join(items))
 
 
-_encode_json: Final = msgspec.json.Encoder().encode
 _decode_json: Final = msgspec.json.Decoder(
     Annotated[list[Item[msgspec.Raw]], msgspec.Meta(max_length=ITEMS_MAX)]
 ).decode

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from keyword import iskeyword
+from functools import partial
+from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
 
@@ -85,59 +86,49 @@ def _shared(tag: str, operation: Operation) -> dict[str, Any]:
 
 
 def command_maker(command: type[Command], path: str) -> Make:
-    """Return the function that makes a command of a request.
-
-    It is compiled from the expression that one would write by hand, such as
-
-        AcquireLock(check_session(request.body.session, "session"), check_name(request.path["name"], "name"), …)
-
-    because every request runs it.
-    """
+    """Return the function that makes a command of a request."""
     hints = get_type_hints(command, include_extras=True)
     fields = msgspec.structs.fields(command)
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
-    values = [_value_of(field, hints[field.name], f"{{{field.name}}}" in path) for field in public]
-    defaults = {f"default_{field.name}": field.default for field in public}
-    make: Make = eval(  # noqa: S307 - consists of names in `api/`
-        f"lambda request: command({', '.join(values)})", {**_CHECKS, **defaults, "command": command}
-    )
-    make.__annotations__["return"] = command
+    readers = [_reader(field, hints[field.name], f"{{{field.name}}}" in path) for field in public]
+
+    def make(request: ParsedRequest) -> Command:
+        return command(*[read(request) for read in readers])
+
+    make.__annotations__["return"] = command  # Batches need to know it.
     return make
 
 
-def _value_of(field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool) -> str:
-    """Return the expression for the value of one field."""
-    name = field.name
+def _reader(
+    field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool
+) -> Callable[[ParsedRequest], Any]:
+    """Return the function that reads and checks one field of a command."""
+    name, member = field.name, field.name.removesuffix("_ms")
     if name == "wait_ms":
-        return "wait_ms(request)"
+        return wait_ms
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
-    if is_in_path:
-        check = "check_id" if kind.__origin__ is int else _check_of(kind)
-        return f'{check}(request.path["{name}"], "{name}")'
-    member = name.removesuffix("_ms")
-    value = f"request.body.{member}"
-    if iskeyword(member):
-        value = f'getattr(request.body, "{member}")'
+    check: Callable[[Any, str], Any]
     if member != name:
         least_ms, most_ms = kind.__metadata__[0].extra["http_ms"]
-        checked = f'length_ms({value}, "{member}", {least_ms}, {most_ms})'
-    elif check := _check_of(kind):
-        checked = f'{check}({value}, "{member}")'
+        check = partial(length_ms, least_ms=least_ms, most_ms=most_ms)
+    elif kind == SessionId:
+        check = check_session
+    elif get_args(Name)[1] in get_args(kind):  # A name may have a description of its own.
+        check = check_name
+    elif is_in_path:
+        assert kind.__origin__ is int
+        check = check_id
     else:
-        return value
-    return checked if field.required else f"default_{name} if {value} is None else {checked}"
+        return attrgetter(f"body.{name}")
+    if is_in_path:
+        return lambda request: check(request.path[name], name)
 
+    is_optional = not field.required
 
-def _check_of(kind: Any) -> str:
-    """Return the check of a text; empty if its type is enough."""
-    if kind == SessionId:
-        return "check_session"
-    # A name may have a description of its own.
-    return "check_name" if get_args(Name)[1] in get_args(kind) else ""
+    def read(request: ParsedRequest) -> Any:
+        value = getattr(request.body, member)
+        return field.default if value is None and is_optional else check(value, member)
 
-
-_CHECKS = {
-    check.__name__: check for check in (check_id, check_name, check_session, length_ms, wait_ms)
-}
+    return read

@@ -26,6 +26,7 @@ from coterie.gateway.replies.base import (
     Reply,
     Response,
     encode,
+    encode_json,
     from_error,
 )
 from coterie.gateway.replies.derived import reply_of, struct_of
@@ -45,6 +46,7 @@ __all__ = [
     "Problem",
     "Response",
     "encode",
+    "encode_json",
     "from_error",
     "from_outcome",
 ]

@@ -130,7 +130,7 @@ def from_error(error: CoterieError) -> Problem:
 def encode(body: object, wants_cbor: bool) -> bytes:
     """Encode a Struct or a problem document. JSON ends with a line break, for terminals."""
     if not wants_cbor:
-        return _json.encode(body) + b"\n"
+        return encode_json(body) + b"\n"
     return cbor.encode(msgspec.to_builtins(body, builtin_types=(bytes,), enc_hook=_for_cbor))
 
 
@@ -155,5 +155,5 @@ REASONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "forbidden": ForbiddenReason,
 }
 
-_json: Final = msgspec.json.Encoder(enc_hook=_for_json)
+encode_json: Final = msgspec.json.Encoder(enc_hook=_for_json).encode
 _from_json: Final = msgspec.json.Decoder()
