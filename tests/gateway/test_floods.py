@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import resource
+import sys
 from collections.abc import AsyncIterator, Iterator
 
 import pytest
@@ -47,10 +48,12 @@ async def _running(server: GoServer | TcpServer) -> AsyncIterator[tuple[str, int
 
 
 @contextlib.asynccontextmanager
-async def _dialled(address: tuple[str, int]) -> AsyncIterator[asyncio.StreamReader]:
+async def _dialled(
+    address: tuple[str, int], end: bytes = b""
+) -> AsyncIterator[asyncio.StreamReader]:
     """Open a connection that sends the start of a large request."""
     reader, writer = await asyncio.open_connection(*address)
-    writer.write(HEAD + b"a" * LARGE)
+    writer.write(HEAD + b"a" * LARGE + end)
     try:
         yield reader
     finally:
@@ -89,6 +92,36 @@ async def test_incomplete_requests_have_a_common_limit(
         assert await readers[0].read() == b"" if kind == "http" else True
         assert await _is_open(readers[-1])
     assert BUFFERS.bytes == 0
+
+
+@pytest.mark.parametrize("end", [b"\r\n\r\n", b"\r\nContent-Length: 1\r\n\r\n"])
+async def test_complete_heads_have_the_same_limit(
+    end: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They stay in memory while the body is incomplete, and until the next request."""
+    monkeypatch.setattr(BUFFERS, "bytes_max", 5 * LARGE)
+    server, evicted = GoServer("test", _empty), BUFFERS.evicted
+    async with _running(server) as address, contextlib.AsyncExitStack() as stack:
+        for _ in range(20):
+            await stack.enter_async_context(_dialled(address, end))
+            await until(lambda: server.connections and not server._limits.silent)
+        await until(lambda: BUFFERS.evicted - evicted >= 15)
+    assert BUFFERS.bytes == 0
+
+
+async def test_an_idle_connection_does_not_keep_its_last_response() -> None:
+    body = bytes(LARGE)
+    references = sys.getrefcount(body)
+
+    async def serve(_: GoRequest) -> GoResponse:
+        return GoResponse(body=body)
+
+    async with (
+        _running(GoServer("test", serve)) as address,
+        _dialled(address, b"\r\n\r\n") as reader,
+    ):
+        await reader.readexactly(LARGE)
+        await until(lambda: sys.getrefcount(body) == references)
 
 
 async def test_incomplete_heads_time_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,8 @@ import asyncio
 import os
 import ssl
 from collections.abc import AsyncIterator
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from urllib.parse import quote
 
@@ -211,6 +213,19 @@ async def test_the_last_response_ends_immediately(secured: Secured) -> None:
         assert (await reader.read()).endswith(b"}\n")
     writer.close()
     await writer.wait_closed()
+
+
+@pytest.mark.both_loops
+async def test_a_client_can_send_the_rest_of_a_refused_body(secured: Secured) -> None:
+    """Many clients read the response only then."""
+
+    def post() -> int:
+        context = ssl.create_default_context(cafile=secured.folder / "ca.pem")
+        with closing(HTTPSConnection(HOST, secured.port, context=context)) as client:
+            client.request("POST", "/v1/sessions", bytes(30_000_000))
+            return client.getresponse().status
+
+    assert await asyncio.to_thread(post) == 413
 
 
 @with_client_ca

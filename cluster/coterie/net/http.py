@@ -266,6 +266,8 @@ class Connection(web.RequestHandler):
         # The size of the incomplete head or body that aiohttp has got, and the end of that head.
         self._passed_bytes = 0
         self._passed_end = b""
+        # The size of the last complete head. aiohttp keeps it until the next one.
+        self._head_bytes = 0
         # Until the end of each request line.
         self._encodes_line = settings.allows_any_target
         # The body that the handler reads, and how many more bytes it may have.
@@ -277,6 +279,7 @@ class Connection(web.RequestHandler):
         # From a complete head until its response is sent.
         self._is_busy = False
         self._is_waiting = False
+        self._is_refused = False
         self._is_chunked = False
         self._is_scheduled = False
         self._is_half_closed = False
@@ -397,6 +400,8 @@ class Connection(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         """Return the response to a head that aiohttp cannot parse."""
+        if exc is not None:
+            exc.__traceback__ = None  # It would keep the data until a garbage collection.
         # After an empty line, the message repeats the request.
         reason = " ".join((message or "").partition("\n\n")[0].split()).rstrip(":")
         reason = reason[:100].encode("ascii", "replace").decode()
@@ -407,11 +412,13 @@ class Connection(web.RequestHandler):
     ) -> tuple[web.StreamResponse, bool]:
         """Send a response. Then continue with the next request, or close the connection."""
         result = await super().finish_response(request, resp, *args)
+        if isinstance(resp, web.Response):
+            resp.body = None  # aiohttp would keep it until the next request.
         self._is_busy = self._is_waiting = False
         self.set_idle(True)
         if self._new_protocol is not None or not resp.keep_alive:
             await self._linger()
-        elif self._unread or self._is_half_closed:
+        elif self._unread or self._is_half_closed or self._head_bytes > UNCOUNTED_BYTES:
             self._pass_data_soon()
         return result
 
@@ -433,13 +440,13 @@ class Connection(web.RequestHandler):
         elif length > bytes_max:
             raise _too_large(bytes_max)
         self._body, self._body_bytes_left = content, length
+        body = bytearray()
         try:
             self._pass_data()
             if content.is_eof() and content.total_bytes <= bytes_max:
                 return content.read_nowait()
             if "Expect" in request.headers:
                 self.send(b"HTTP/1.1 100 Continue\r\n\r\n")
-            body = bytearray()
             async with asyncio.timeout(settings.body_timeout_s):
                 while part := await content.readany():
                     body += part
@@ -450,6 +457,7 @@ class Connection(web.RequestHandler):
             detail = f"the body was not received completely within {settings.body_timeout_s:g} s"
             raise HttpError(HTTPStatus.REQUEST_TIMEOUT, detail) from None
         finally:
+            body.clear()  # An exception of `content` refers to this frame, until a garbage collection.
             self._body, self._passed_bytes = None, 0
             self._limit_buffer()
 
@@ -491,8 +499,8 @@ class Connection(web.RequestHandler):
     def count_buffered(self, size: int) -> None:
         """Report the size of incomplete requests to the limit of all connections."""
         if self._is_counted or size > UNCOUNTED_BYTES:
-            self._is_counted = size > 0
-            BUFFERS.update(self, size)
+            self._is_counted = size > UNCOUNTED_BYTES
+            BUFFERS.update(self, size if self._is_counted else 0)
 
     # ---- called by the server
 
@@ -558,7 +566,8 @@ class Connection(web.RequestHandler):
             super().data_received(data)
             self._passed_end = (before + data[-3:])[-3:]
         if self._has_parsed():
-            self._is_busy, self._passed_bytes, self._passed_end = True, 0, b""
+            self._is_busy, self._head_bytes = True, self._passed_bytes
+            self._passed_bytes, self._passed_end = 0, b""
             self._encodes_line = settings.allows_any_target
             limits.begin(self)
             if not self.first_request.done():
@@ -602,11 +611,14 @@ class Connection(web.RequestHandler):
     def _limit_buffer(self) -> None:
         """Call this also after reading a body, because aiohttp then continues to read from the socket."""
         self.hold_reading(len(self._unread) > UNREAD_BYTES_MAX)
-        self.count_buffered(len(self._unread) + self._passed_bytes)
+        is_executed = self._is_busy and self._body is None
+        head_bytes = 0 if is_executed else self._head_bytes
+        self.count_buffered(len(self._unread) + self._passed_bytes + head_bytes)
 
     # ---- the end
 
     def _refuse(self, error: HttpError) -> web.Response:
+        self._is_refused = True
         response = self._server.handler.refuse(error)
         if response is None:
             return self._disconnect()
@@ -626,15 +638,18 @@ class Connection(web.RequestHandler):
         """
         self._drop_data()
         transport = self.transport
-        if transport and not transport.is_closing() and transport.can_write_eof():
-            with contextlib.suppress(OSError):  # The client has disconnected.
-                transport.write_eof()
-            if not self._is_half_closed:
+        if transport and not transport.is_closing() and not self._is_half_closed:
+            if transport.can_write_eof():
+                with contextlib.suppress(OSError):  # The client has disconnected.
+                    transport.write_eof()
+            # With TLS, some clients would wait all this time for the end of a normal response.
+            if transport.can_write_eof() or self._is_refused:
                 await asyncio.sleep(self._linger_s)
         self.close()
 
     def _drop_data(self) -> None:
-        self._is_ending, self._new_protocol, self._passed_bytes = True, None, 0
+        self._is_ending, self._new_protocol = True, None
+        self._passed_bytes = self._head_bytes = 0
         self._unread.clear()
         self._limit_buffer()
 
