@@ -216,6 +216,7 @@ PLAIN_HEADERS = frozenset(
         "cache-control",
         "x-content-type-options",
         "connection",
+        "transfer-encoding",
         "allow",
         "content-security-policy",
         "referrer-policy",
