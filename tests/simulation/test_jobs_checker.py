@@ -47,7 +47,7 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     def careless(self: JobStore, job: Job) -> bool:
         if not give_up(self, job):
             return False
-        self.step_out(job)
+        self.dequeue(job)
         del self.jobs[job.id]
         return True
 
@@ -95,6 +95,7 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
+@pytest.mark.long
 def test_a_planted_bug_is_detected(
     plant: Plant, laws: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     NotHolder,
@@ -215,7 +216,7 @@ class TestAcquire:
         drive, (a, b, c) = dock(5)
         drive.ask(ask(a))
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
-        assert drive.one(ask(a)) == QueueFull("things of a session", 1)
+        assert drive.one(ask(a)) == QueueFull(SESSION_OBJECTS, 1)
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
         monkeypatch.setattr(limits, "GRANTS_PER_SEMAPHORE_MAX", 1)
         assert drive.one(ask(b)) == QueueFull("grants of a semaphore", 1)
@@ -330,9 +331,9 @@ class TestViews:
         drive.ask(ask(a, 2), now_ms=5)
         drive.ask(ask(b, wait_ms=500), ask(a, wait_ms=500), now_ms=6)
         semaphores = drive.machine.semaphores
-        place = next(p for p in semaphores.places() if p.session == a)
+        entry = next(p for p in semaphores.entries() if p.session == a)
         before = [Blocker(a, 10, 5, None), Blocker(b, None, 6, 1)]
-        assert list(semaphores.blockers("dock", a, place)) == before
+        assert list(semaphores.blockers("dock", a, entry)) == before
         assert list(semaphores.blockers("dock", c, None)) == [*before, Blocker(a, None, 6, 2)]
         assert list(semaphores.blockers("pier", c, None)) == []
 

@@ -9,6 +9,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.failures import Failure
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     Command,
@@ -88,7 +89,7 @@ class WallDrive(Drive):
 
     def slot(self, slot_ms: int | None, jitter_ms: int = 0, missed: int = 0) -> Outcome:
         """Set the next slot of the only schedule that needs one."""
-        (wanted,) = self.machine.tasks.wanting()
+        (wanted,) = self.machine.tasks.slot_requests()
         return self.one(
             SetSlot(wanted.pool, wanted.task, wanted.revision, slot_ms, jitter_ms, missed)
         )
@@ -337,7 +338,7 @@ class TestShares:
         drive.ask(put(*"abcd"))
         assert drive.ids(session) == ["a", "b"]
         drive.ask(PutTasks("q", ()))
-        assert drive.one(Work(session, "q")) == QueueFull("things of a session", 3)
+        assert drive.one(Work(session, "q")) == QueueFull(SESSION_OBJECTS, 3)
 
     def test_the_number_of_tasks_in_an_outcome_is_limited(
         self, monkeypatch: pytest.MonkeyPatch
@@ -358,9 +359,9 @@ class TestWaiting:
         drive.ask(put())
         assert drive.one(Work(one, "p", None, 500)) == Queued("p", 1)
         assert drive.one(Work(two, "p", None, 500)) == Queued("p", 2)
-        told = drive.ask(put("a"))
-        assert isinstance(told[1], Worked)
-        assert (told[1].session, [task.id for task in told[1].tasks]) == (one, ["a"])
+        responses = drive.ask(put("a"))
+        assert isinstance(responses[1], Worked)
+        assert (responses[1].session, [task.id for task in responses[1].tasks]) == (one, ["a"])
         assert drive.machine.counts().parked == 1
 
     def test_a_holder_does_not_wait(self) -> None:
@@ -377,8 +378,8 @@ class TestWaiting:
         one, two = drive.open(1000, 1000)
         drive.ask(put())
         drive.ask(Work(one, "p", None, 500), Work(two, "p", 1, 500))
-        told = drive.ask(put(*"abcd"))
-        given = [[task.id for task in worked.tasks] for worked in told[1:]]  # type: ignore[attr-defined]
+        responses = drive.ask(put(*"abcd"))
+        given = [[task.id for task in worked.tasks] for worked in responses[1:]]  # type: ignore[attr-defined]
         assert given == [["a", "b"], ["c"]]
 
     def test_a_wait_times_out(self) -> None:
@@ -399,9 +400,9 @@ class TestWaiting:
         drive.ask(put("a"))
         drive.work(one)
         drive.ask(Work(two, "p", None, 500))
-        (told,) = drive.at(100)
-        assert isinstance(told, Worked)
-        assert [task.id for task in told.tasks] == ["a"]
+        (responses,) = drive.at(100)
+        assert isinstance(responses, Worked)
+        assert [task.id for task in responses.tasks] == ["a"]
         assert [what for what, _, _ in drive.events()] == ["left", "lost", "granted"]
 
     def test_a_waiter_that_ends_at_the_same_time_gets_no_task(self) -> None:
@@ -443,10 +444,10 @@ class TestWaiting:
         drive.ask(put())
         drive.ask(Work(session, "p", 1, 500))
         assert drive.one(Work(session, "p", 9, 500)) == Queued("p", 1)
-        told = drive.ask(put("a", "b"))
-        assert told[1] == told[2]
-        assert isinstance(told[1], Worked)
-        assert len(told[1].tasks) == 1
+        responses = drive.ask(put("a", "b"))
+        assert responses[1] == responses[2]
+        assert isinstance(responses[1], Worked)
+        assert len(responses[1].tasks) == 1
 
     def test_the_number_of_waits_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The session does not join the pool."""
@@ -538,8 +539,8 @@ class TestFinish:
         drive.ask(put(replace=True))
         drive.work(two)
         drive.ask(Work(two, "p", None, 500))
-        told, left = drive.ask(LeavePool(two, "p"))
-        assert (told, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
+        responses, left = drive.ask(LeavePool(two, "p"))
+        assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
 
     def test_a_session_and_a_pool_are_required(self) -> None:
         """For all commands. They are checked in this order."""
@@ -590,10 +591,10 @@ class TestSlots:
         drive.wall_ms = 1_000
         (session,) = drive.open(10**6)
         drive.ask(every())
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert (wanted.pool, wanted.task, wanted.after_ms) == ("p", "a", 1_000)
         assert drive.slot(2_000, 30) == SlotSet()
-        assert drive.machine.tasks.wanting() == []
+        assert drive.machine.tasks.slot_requests() == []
         assert drive.machine.next_wall_ms() == 2_030
         assert drive.work(session).share == 0
         drive.wall(2_029)
@@ -606,7 +607,7 @@ class TestSlots:
         drive = scheduled(ALLOW)
         drive.wall(2_000)
         drive.wall(500)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert wanted.after_ms == 2_000
         assert drive.slot(2_000) == SlotVoid()
         assert drive.slot(1_500) == SlotVoid()
@@ -620,7 +621,7 @@ class TestSlots:
         """Two leaders may have calculated one."""
         drive = WallDrive()
         drive.ask(every())
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         answer = SetSlot("p", "a", wanted.revision, 50)
         assert drive.one(answer) == SlotSet()
         assert drive.one(answer) == SlotVoid()
@@ -634,9 +635,9 @@ class TestSlots:
         drive = WallDrive()
         schedule = Schedule(1, 0, "", "", SKIP, 1, 0)
         drive.ask(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "cab")))
-        asked = drive.machine.tasks.wanting()
+        asked = drive.machine.tasks.slot_requests()
         assert [wanted.task for wanted in asked] == ["c", "a", "b"]
-        assert drive.machine.tasks.wanting(asked[0].revision, 1) == asked[1:2]
+        assert drive.machine.tasks.slot_requests(asked[0].revision, 1) == asked[1:2]
 
     def test_a_late_slot_is_missed(self) -> None:
         """If it is older than the catch-up window."""
@@ -654,7 +655,7 @@ class TestSlots:
         drive.wall_ms = 1_000
         schedule = Schedule(1_000, 0, "", "", SKIP, 100, 0)
         drive.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcde")))
-        asked = drive.machine.tasks.wanting()
+        asked = drive.machine.tasks.slot_requests()
         drive.ask(*(SetSlot(one.pool, one.task, one.revision, 2_000) for one in asked))
         fired = []
         for _ in range(3):
@@ -678,9 +679,9 @@ class TestSlots:
         drive = WallDrive()
         drive.ask(every())
         assert drive.slot(None) == SlotSet()
-        assert (drive.machine.tasks.wanting(), drive.task().state) == ([], "over")
+        assert (drive.machine.tasks.slot_requests(), drive.task().state) == ([], "over")
         drive.ask(every(every_ms=2_000))
-        assert (len(drive.machine.tasks.wanting()), drive.task().state) == (1, "scheduled")
+        assert (len(drive.machine.tasks.slot_requests()), drive.task().state) == (1, "scheduled")
 
     def test_a_finished_scheduled_task_remains(self) -> None:
         """It waits for its next slot."""
@@ -756,16 +757,16 @@ class TestManualRuns:
         drive.wall(9_000)
         assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
         assert drive.one(PauseTask("p", "a", False)) == TaskPaused("p", "a", False)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert wanted.after_ms == 9_000
         assert drive.task().missed == 0
 
     def test_a_repeated_pause_has_no_effect(self) -> None:
         drive = WallDrive()
         drive.ask(every())
-        before = drive.machine.tasks.wanting()
+        before = drive.machine.tasks.slot_requests()
         drive.ask(PauseTask("p", "a", False))
-        assert drive.machine.tasks.wanting() == before
+        assert drive.machine.tasks.slot_requests() == before
 
     def test_a_repeated_put_keeps_the_pause(self) -> None:
         """Unless it has another value."""
@@ -793,7 +794,7 @@ class TestChangeOfSchedule:
         drive.wall(2_000)
         drive.wall_ms = 500
         assert drive.one(every(every_ms=7_000)) == TasksPut("p", 0, 1, 0, 0, 1)
-        (wanted,) = drive.machine.tasks.wanting()
+        (wanted,) = drive.machine.tasks.slot_requests()
         assert (wanted.schedule.every_ms, wanted.after_ms) == (7_000, 2_000)
         assert drive.task().fired == 1
 
@@ -849,16 +850,16 @@ class TestSnapshot:
         assert plain(loaded) == plain(drive)
         assert loaded.machine.counts() == drive.machine.counts()
         assert loaded.machine.next_wall_ms() == drive.machine.next_wall_ms() == 2_005
-        assert loaded.machine.tasks.wanting() == drive.machine.tasks.wanting()
+        assert loaded.machine.tasks.slot_requests() == drive.machine.tasks.slot_requests()
         for step in (drive, loaded):
             step.wall(2_005)
             step.ask(PutTasks("q", (NewTask("n"),)), CloseSession("1-s"))
         assert drive.outcomes == loaded.outcomes
         assert drive.machine.full_digest(cbor.encode) == loaded.machine.full_digest(cbor.encode)
-        assert any(isinstance(told[2], SessionClosed) for told in loaded.outcomes)
+        assert any(isinstance(responses[2], SessionClosed) for responses in loaded.outcomes)
 
     @pytest.mark.parametrize(
-        ("table", "number", "place", "value"),
+        ("table", "number", "column", "value"),
         [
             ("pools", 0, 0, "z"),
             ("pools", 0, 1, -1),
@@ -890,13 +891,13 @@ class TestSnapshot:
         ],
     )
     def test_inconsistent_records_are_refused(
-        self, table: str, number: int, place: int, value: object
+        self, table: str, number: int, column: int, value: object
     ) -> None:
         """The node does not start."""
         rows = plain(busy())
         (row,) = (row for row in rows if row[0] == table)
-        assert row[1][number][place] != value
-        row[1][number][place] = value
+        assert row[1][number][column] != value
+        row[1][number][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
             Machine.load(rows)
 
@@ -922,6 +923,6 @@ def test_blockers_are_holders_and_earlier_waiters() -> None:
         (one, token, None),
         (two, None, 1),
     ]
-    place = list(drive.machine.tasks.places())[1]
-    assert len(list(drive.machine.tasks.blockers("p", three, place))) == 2
+    entry = list(drive.machine.tasks.entries())[1]
+    assert len(list(drive.machine.tasks.blockers("p", three, entry))) == 2
     assert list(drive.machine.tasks.blockers("q", three, None)) == []

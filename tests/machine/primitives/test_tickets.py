@@ -9,6 +9,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.jobs import PutJob, Reserved, ReserveJobs
 from coterie.api.schema.base import (
+    SESSION_OBJECTS,
     Abandon,
     Abandoned,
     NotHolder,
@@ -75,7 +76,7 @@ def lab(*tickets: str) -> tuple[Drive, str, list[str]]:
     return drive, provider, others
 
 
-def heard(drive: Drive) -> list[tuple[str, str | None, int]]:
+def events_of(drive: Drive) -> list[tuple[str, str | None, int]]:
     """Return the ticket events of the last entry as (what, session, token)."""
     events: list[Event] = drive.machine.core.events
     return [(e.what, e.session, e.token) for e in events if e.kind == "ticket"]
@@ -100,10 +101,10 @@ class TestIssue:
         assert drive.one(issue(provider, "t", b"new")) == TicketIssued(
             "lab", "t", provider, 6, False, None, a
         )
-        assert heard(drive) == [("changed", provider, 6)]
+        assert events_of(drive) == [("changed", provider, 6)]
         assert drive.one(claim(a)) == TicketClaimed("lab", "t", a, 20, provider, b"new", False)
         drive.ask(issue(provider, "t", b"new"))
-        assert heard(drive) == []
+        assert events_of(drive) == []
         info = drive.machine.tickets.view("lab", 0)
         assert info is not None
         assert [ticket.ticket for ticket in info.tickets] == ["t", "u"]
@@ -113,9 +114,9 @@ class TestIssue:
         drive, provider, (a, b, *_) = lab("t")
         drive.ask(claim(a))
         assert drive.one(issue(b, "t")) == TicketIssued("lab", "t", b, 21, False, provider, a)
-        assert heard(drive) == [("lost", provider, 6), ("issued", b, 21)]
+        assert events_of(drive) == [("lost", provider, 6), ("issued", b, 21)]
         drive.ask(CloseSession(provider))
-        assert heard(drive) == []
+        assert events_of(drive) == []
         assert drive.machine.tickets.check("lab", "t", 20) == (True, 20)
 
     def test_returns_to_the_previous_issuer(self) -> None:
@@ -123,7 +124,7 @@ class TestIssue:
         drive, provider, (a, b, *_) = lab()
         drive.ask(issue(provider, "t", b"old"), issue(a, "t", b"new"), claim(b))
         drive.ask(CloseSession(a))
-        assert [what for what, *_ in heard(drive)] == ["lost", "returned"]
+        assert [what for what, *_ in events_of(drive)] == ["lost", "returned"]
         info = drive.machine.tickets.ticket("lab", "t", 0)
         assert info is not None
         assert (info.issuer, info.data) == (provider, b"old")
@@ -199,7 +200,7 @@ class TestIssue:
         assert isinstance(drive.one(issue(provider, "t", b"xx")), TicketIssued)
         assert drive.machine.counts().ticket_bytes == 2
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 0)
-        assert drive.one(issue(a, "t")) == QueueFull("things of a session", 0)
+        assert drive.one(issue(a, "t")) == QueueFull(SESSION_OBJECTS, 0)
         assert isinstance(drive.one(issue(provider, "t")), TicketIssued)
 
 
@@ -210,7 +211,7 @@ class TestRevoke:
         drive.ask(claim(a))
         revoke = RevokeTicket(provider, "lab", "t")
         assert drive.one(revoke) == TicketRevoked("lab", "t", a)
-        assert heard(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
+        assert events_of(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
         assert drive.one(revoke) == ResourceNotFound("lab")
         assert drive.machine.tickets.view("lab", 0) is None
         info = drive.machine.sessions.view(a, 0)
@@ -320,8 +321,8 @@ class TestClaim:
         drive, _, (a, b, c, _) = lab("t")
         drive.ask(claim(a), claim(b, wait_ms=500))
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
-        assert drive.one(claim(a, another=True)) == QueueFull("things of a session", 1)
-        assert drive.one(ClaimTicket(b, "attic")) == QueueFull("things of a session", 1)
+        assert drive.one(claim(a, another=True)) == QueueFull(SESSION_OBJECTS, 1)
+        assert drive.one(ClaimTicket(b, "attic")) == QueueFull(SESSION_OBJECTS, 1)
         assert isinstance(drive.one(claim(b, wait_ms=10)), Queued)
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
         monkeypatch.setattr(limits, "WAITERS_PER_RESOURCE_MAX", 1)
@@ -361,7 +362,11 @@ class TestSessions:
         drive, provider, (a, *_) = lab("t", "u")
         drive.ask(claim(a))
         assert drive.ask(CloseSession(provider)) == [SessionClosed(provider)]
-        assert heard(drive) == [("lost", provider, 6), ("revoked", a, 20), ("lost", provider, 7)]
+        assert events_of(drive) == [
+            ("lost", provider, 6),
+            ("revoked", a, 20),
+            ("lost", provider, 7),
+        ]
         assert dict(drive.machine.core.events[2].more) == {"ticket": "t", "by": provider}
         assert len(drive.machine.tickets) == 0
         assert drive.one(claim(a)) == NoTicketFree("lab", None, 0, 0, None, 0, None, 0, 1)
@@ -393,8 +398,8 @@ class TestSessions:
         drive = Drive()
         a, b, c = drive.open(100, 100, 1000, now_ms=0)
         drive.ask(issue(c, "t"), claim(a), claim(b, wait_ms=500), claim(c, wait_ms=500))
-        told: list[Outcome] = drive.at(100)
-        assert told == [SessionExpired(b), claimed("t", c, 6, c)]
+        responses: list[Outcome] = drive.at(100)
+        assert responses == [SessionExpired(b), claimed("t", c, 6, c)]
 
 
 class TestViews:
@@ -441,8 +446,8 @@ class TestViews:
         drive.ask(claim(a), claim(b), now_ms=5)
         drive.ask(claim(c, "t", wait_ms=500), claim(d, "u", wait_ms=500), now_ms=6)
         tickets = drive.machine.tickets
-        place = next(p for p in tickets.places() if p.session == d)
-        assert list(tickets.blockers("lab", d, place)) == [Blocker(b, 21, 5, None)]
+        entry = next(p for p in tickets.entries() if p.session == d)
+        assert list(tickets.blockers("lab", d, entry)) == [Blocker(b, 21, 5, None)]
         assert list(tickets.blockers("lab", "x", None)) == [
             Blocker(a, 20, 5, None),
             Blocker(b, 21, 5, None),
@@ -482,8 +487,8 @@ class TestSnapshots:
             PutTasks("pool", (NewTask("a", b"{}", is_text),)),
         )
         drive.machine = reloaded(drive.machine)
-        told = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
-        claimed, reserved, given = told
+        responses = drive.ask(claim(session), ReserveJobs(("mail",)), Work(session, "pool"))
+        claimed, reserved, given = responses
         assert isinstance(claimed, TicketClaimed)
         assert isinstance(reserved, Reserved)
         assert isinstance(given, Worked)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from typing import Any, ClassVar, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -15,13 +16,15 @@ from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 
+L = TypeVar("L")
+
 Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
 """Executes a command. If it waits, return the result of `Core.park`."""
 
 Refresh: TypeAlias = Callable[[Any], "Outcome | None"]
 """Returns a stored outcome as it is now, for a repeated request; None if its grant has ended."""
 
-Weighed: TypeAlias = Iterator[tuple[int, list[Any]]]
+WeightedRows: TypeAlias = Iterator[tuple[int, list[Any]]]
 """Records of a snapshot with their weights; see `weight_of`."""
 
 
@@ -35,14 +38,61 @@ class Record(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     newer: ClassVar[Mapping[str, int]] = {}
 
 
-def row_of(record: type[Record], **paths: str) -> Callable[[object], list[Any]]:
-    """Return a function that makes a record from the attributes of an object.
+class Layout(Generic[L]):
+    """Converts between live objects and their records, by copying the fields of the same name.
+
+    To store a new field of a live class, add it to the record. Nothing else has to change.
 
     Args:
-        paths: attributes whose names differ from those of the fields, by field.
+        derived: the fields of the live class that are not in the record, because the loader sets them
+            from other fields or records.
+
+    Raises:
+        TypeError: a field of the live class is neither stored nor derived.
     """
-    values = attrgetter(*(paths.get(name, name) for name in record.__struct_fields__))
-    return lambda thing: list(values(thing))
+
+    def __init__(self, record: type[Record], live: type[L], derived: Iterable[str] = ()) -> None:
+        stored, own = record.__struct_fields__, _fields_of(live)
+        if wrong := own.difference(stored).symmetric_difference(derived):
+            raise TypeError(
+                f"fields of {live.__name__} must be either in {record.__name__} or derived: "
+                f"{', '.join(sorted(wrong))}"
+            )
+        self._live = live
+        self._columns = {name: column for column, name in enumerate(stored)}
+        self._others = [name for name in stored if name not in own]
+        # The class is a placeholder that cannot be encoded, so `dump` must be given these fields.
+        self._values = attrgetter(*(name if name in own else "__class__" for name in stored))
+
+    def dump(self, live: L, /, **fields: object) -> list[Any]:
+        """Return the record of an object.
+
+        Args:
+            fields: those that only the record has, or that it has in another form.
+        """
+        row = [*self._values(live)]
+        for name, value in fields.items():
+            row[self._columns[name]] = value
+        return row
+
+    def load(self, record: Record, /, **fields: object) -> L:
+        """Return the object of a record.
+
+        Args:
+            fields: derived ones without a default, and those that the object has in another form.
+        """
+        values = msgspec.structs.asdict(record)
+        for name in self._others:
+            del values[name]
+        values.update(fields)
+        return self._live(**values)
+
+
+def _fields_of(live: Any) -> set[str]:
+    """Return the fields of a dataclass, a Struct or a named tuple."""
+    if dataclasses.is_dataclass(live):
+        return {field.name for field in dataclasses.fields(live)}
+    return set(live.__match_args__)
 
 
 def weight_of(size: int) -> int:
@@ -62,7 +112,7 @@ class Table(NamedTuple):
 
     kind: str
     record: type[Record]
-    dump: Callable[[], Weighed]
+    dump: Callable[[], WeightedRows]
     load: Callable[[Iterable[Any], Restoring], None]
 
 
@@ -70,7 +120,7 @@ class Check(NamedTuple):
     """How an atomic batch checks a command before it executes any.
 
     Attributes:
-        thing: returns the object that the command is for; empty if it creates a new one. Two commands
+        target: returns the object that the command is for; empty if it creates a new one. Two commands
             of a batch cannot be for the same object.
         refusal: returns the refusal that the command would get now, without changing anything. After
             None, the handler must not refuse it, whatever happens to other objects. Limits must have
@@ -79,13 +129,13 @@ class Check(NamedTuple):
             if quotas limit these bytes.
     """
 
-    thing: Callable[[Any], tuple[str, ...]]
+    target: Callable[[Any], tuple[str, ...]]
     refusal: Callable[[Any], Refusal | None]
     stores: Callable[[Any], tuple[str, int]] | None = None
 
 
-def thing_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
-    """Return `Check.thing` for commands that name their object in this field."""
+def target_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
+    """Return `Check.target` for commands that name their object in this field."""
     name_of = attrgetter(member)
     return lambda command: (kind, name_of(command))
 
@@ -112,7 +162,7 @@ class Grant(NamedTuple):
     """A grant that can be revoked. `part` is the name of its ticket or task; else it is empty."""
 
     session: Session
-    thing: Owned
+    owned_key: Owned
     token: int
     part: str = ""
 
@@ -120,7 +170,7 @@ class Grant(NamedTuple):
 class Primitive:
     """One kind of objects, such as locks.
 
-    The defaults are for objects that sessions neither hold nor wait for. The argument `place` is always
+    The defaults are for objects that sessions neither hold nor wait for. The argument `entry` is always
     an entry that this primitive has created.
 
     Attributes:
@@ -150,7 +200,7 @@ class Primitive:
         Clients may know ids that were assigned after the backup. Tokens are raised by the caller.
         """
 
-    def free(self, session: Session, thing: Owned, token: int) -> None:
+    def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release a grant whose session is ending or has ended, or that is taken by force.
 
         The caller updates the session.
@@ -161,11 +211,11 @@ class Primitive:
         """Iterate over the current grants of an object, for a revocation."""
         raise NotImplementedError
 
-    def is_in_use(self, session: Session, thing: Owned, token: int) -> bool:
+    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
         """Return whether a session still holds a grant, and has not released it."""
-        return session.owned.get(thing) == token
+        return session.owned.get(owned_key) == token
 
-    def leave(self, place: Any) -> None:
+    def leave(self, entry: Any) -> None:
         """Remove an entry from its queue without a grant.
 
         The session no longer lists it, and the caller resolves its waits.
@@ -173,17 +223,17 @@ class Primitive:
         raise NotImplementedError
 
     def settle(self, name: str) -> None:
-        """Grant an object to waiters, as requested by `Core.unsettle`."""
+        """Grant an object to waiters, as requested by `Core.mark_dirty`."""
 
-    def position(self, place: Any) -> int:
+    def position(self, entry: Any) -> int:
         """Return the position of an entry in its queue, from 1; 0 if the queue has no order."""
         raise NotImplementedError
 
-    def too_late(self, place: Any) -> Outcome:
+    def on_timeout(self, entry: Any) -> Outcome:
         """Return the outcome of a wait that timed out. The entry is still in its queue."""
         raise NotImplementedError
 
-    def places(self) -> Iterator[QueueEntry]:
+    def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of all queues, in an order that depends only on the state."""
         return iter(())
 
@@ -191,12 +241,27 @@ class Primitive:
         """Return the refusal that a session would get for an object now; None if it would be granted."""
         return None
 
-    def blockers(self, name: str, session: str, place: QueueEntry | None) -> Iterator[Blocker]:
+    def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders that block a session, then the waiters ahead of it.
 
         It is not called if `refusal` returns None.
 
         Args:
-            place: queue entry of the session; None if it does not wait.
+            entry: queue entry of the session; None if it does not wait.
         """
         return iter(())
+
+
+class WallTimePrimitive(Primitive):
+    """A primitive that depends on wall time in other ways than by `Core.wall_deadlines`."""
+
+    def next_wall_ms(self) -> int | None:
+        """Return the wall time at which `process_wall_time` next has work; None if it has none."""
+        return None
+
+    def is_ahead_of(self, wall_ms: int) -> bool:
+        """Return whether `process_wall_time` has work because the clock was set back to this time."""
+        return False
+
+    def process_wall_time(self) -> None:
+        """Do what the wall time of an entry requires, before `Core.wall_deadlines` are processed."""
