@@ -29,7 +29,7 @@ class FrontResponse:
     body: bytes
 
     @property
-    def said(self) -> tuple[int, str]:
+    def status_and_text(self) -> tuple[int, str]:
         """Status and text."""
         return self.status, self.body.decode()
 
@@ -42,7 +42,7 @@ class FrontClient:
         self.node = node
         self.address = front.addresses[0]
         self._session = session
-        self._asked: list[asyncio.Task[FrontResponse]] = []
+        self._started: list[asyncio.Task[FrontResponse]] = []
 
     async def get(self, path: str, **more: Any) -> FrontResponse:
         """Send a GET request."""
@@ -56,16 +56,16 @@ class FrontClient:
 
     async def begin(self, path: str, *, parked: int) -> asyncio.Task[FrontResponse]:
         """Send a GET request that waits; return when this number of requests is waiting."""
-        asked = asyncio.create_task(self.get(path))
-        self._asked.append(asked)
-        await until(lambda: self.node.parked == parked or asked.done())
-        return asked
+        task = asyncio.create_task(self.get(path))
+        self._started.append(task)
+        await until(lambda: self.node.parked == parked or task.done())
+        return task
 
     async def end(self) -> None:
         """Cancel the requests that are still waiting."""
-        for asked in self._asked:
-            asked.cancel()
-        await asyncio.gather(*self._asked, return_exceptions=True)
+        for task in self._started:
+            task.cancel()
+        await asyncio.gather(*self._started, return_exceptions=True)
 
 
 @contextlib.asynccontextmanager
@@ -83,8 +83,8 @@ async def asking(front: Front, node: Any) -> AsyncIterator[FrontClient]:
     """Start a front, and yield a client."""
     connector = aiohttp.TCPConnector(limit=0)
     async with started(front), aiohttp.ClientSession(connector=connector) as session:
-        asker = FrontClient(front, node, session)
+        client = FrontClient(front, node, session)
         try:
-            yield asker
+            yield client
         finally:
-            await asker.end()
+            await client.end()

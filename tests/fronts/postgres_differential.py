@@ -110,7 +110,7 @@ async def script(rng: random.Random, sides: list[Side], counts: Counter[str]) ->
         cap = rng.choice([None, 0, 1, 2, 5, 100, -1])
         ids = rng.sample(range(1, next_id + 3), rng.randint(0, min(6, next_id)))
         count = rng.randint(1, 6)
-        said = []
+        results = []
         for side in sides:
             session = side.sessions[which]
             match verb:
@@ -118,26 +118,28 @@ async def script(rng: random.Random, sides: list[Side], counts: Counter[str]) ->
                     rows = await side.call("SELECT start_session()", is_binary=is_binary)
                     assert isinstance(rows, list)
                     side.sessions.append(rows[0][0])
-                    said.append(side.sessions[1:] == sorted(side.sessions[1:]))
+                    results.append(side.sessions[1:] == sorted(side.sessions[1:]))
                 case "bump" | "end":
-                    said.append(
+                    results.append(
                         await side.call(f"SELECT {verb}_session(%s)", session, is_binary=is_binary)
                     )
                 case "work":
                     text = "SELECT * FROM get_work(%s, %s)"
-                    said.append(await side.call(text, session, cap, is_binary=is_binary))
+                    results.append(await side.call(text, session, cap, is_binary=is_binary))
                 case "finish":
                     text = "SELECT finish_tasks(%s::bigint[])"
-                    said.append(await side.call(text, ids, is_binary=is_binary))
+                    results.append(await side.call(text, ids, is_binary=is_binary))
                 case "add":
                     fresh = list(range(next_id, next_id + count))
                     text = "SELECT add_tasks(%s::bigint[], %s)"
                     data = [f"data {id}" for id in fresh]
-                    said.append(await side.call(text, fresh, data, is_binary=is_binary))
+                    results.append(await side.call(text, fresh, data, is_binary=is_binary))
         if verb == "add":
             next_id += count
         counts[verb] += 1
-        assert said[0] == said[1], f"{verb} of session {which}, cap {cap}, ids {ids}: {said}"
+        assert results[0] == results[1], (
+            f"{verb} of session {which}, cap {cap}, ids {ids}: {results}"
+        )
 
 
 async def run(oracle: str, seeds: range) -> int:

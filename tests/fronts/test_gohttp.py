@@ -554,8 +554,8 @@ async def test_draining_closes_connections_after_a_response() -> None:
     async with _serving(_echo) as server, _dialled(server) as (reader, writer):
         writer.write(_get("/a"))
         await reader.readuntil(b"/a")
-        async with _dialled(server) as (other, resting):
-            resting.write(_get("/b"))
+        async with _dialled(server) as (other, idle):
+            idle.write(_get("/b"))
             await other.readuntil(b"/b")
             address = server.addresses[0]
             server.drain()
@@ -736,11 +736,11 @@ async def test_a_head_may_have_one_mib(more: bytes) -> None:
 async def test_a_long_body_is_not_part_of_the_head() -> None:
     data = b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n" + b"b" * 3_000_000
 
-    async def told(request: GoRequest) -> GoResponse:
+    async def serve(request: GoRequest) -> GoResponse:
         return GoResponse(body=b"%d/x" % len(request.body))
 
     async with (
-        _serving(told, body_bytes_max=4_000_000) as server,
+        _serving(serve, body_bytes_max=4_000_000) as server,
         _dialled(server) as (reader, writer),
     ):
         writer.write(data + _get("/x"))
@@ -752,11 +752,11 @@ async def test_requests_can_be_split_anywhere() -> None:
     """The response is the same."""
     data = b"POST /x?a=b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
     async with _serving(_echo) as server, _dialled(server) as (reader, writer):
-        for place in range(1, len(data)):
-            writer.write(data[:place])
+        for position in range(1, len(data)):
+            writer.write(data[:position])
             await writer.drain()
             await asyncio.sleep(0)
-            writer.write(data[place:])
+            writer.write(data[position:])
             assert (await reader.readuntil(b"\r\n\r\nabc")).startswith(b"HTTP/1.1 200 ")
 
 
@@ -772,10 +772,10 @@ async def test_requests_can_be_split_anywhere() -> None:
 async def test_paths_may_contain_any_byte(target: bytes, path: bytes) -> None:
     """Except for control characters, as with Go's server."""
 
-    async def told(request: GoRequest) -> GoResponse:
+    async def serve(request: GoRequest) -> GoResponse:
         return GoResponse(body=os.fsencode(request.path + "|" + request.query("a")))
 
-    async with _serving(told) as server, _dialled(server) as (reader, writer):
+    async with _serving(serve) as server, _dialled(server) as (reader, writer):
         for _ in range(2):
             writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\n\r\n")
             head = await reader.readuntil(b"\r\n\r\n")

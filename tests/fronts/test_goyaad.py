@@ -731,10 +731,12 @@ async def test_a_long_type_name_is_truncated(place: Place) -> None:
     reader, writer = await asyncio.open_connection(*place.front.addresses[0])
     writer.write(sent + unsigned(len(value)) + value)
     writer.write_eof()
-    told = await reader.read()
+    received = await reader.read()
     writer.close()
-    assert b"decoding into local type *int8, received remote type struct { a struct { a " in told
-    assert len(told) < 2_000
+    assert (
+        b"decoding into local type *int8, received remote type struct { a struct { a " in received
+    )
+    assert len(received) < 2_000
 
 
 async def test_unknown_fields_are_ignored(place: Place) -> None:

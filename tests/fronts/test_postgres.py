@@ -87,7 +87,7 @@ class TestDriver:
             await db.close()
 
     @pytest.mark.parametrize(
-        ("text", "said"),
+        ("text", "signature"),
         [
             ("nosuch()", "nosuch()"),
             ("get_work(7)", "get_work(integer)"),
@@ -102,7 +102,7 @@ class TestDriver:
         ],
     )
     async def test_an_unknown_function_is_reported_with_its_types(
-        self, text: str, said: str
+        self, text: str, signature: str
     ) -> None:
         """As in PostgreSQL."""
         async with serving() as front:
@@ -110,7 +110,7 @@ class TestDriver:
             with pytest.raises(psycopg.Error) as raised:
                 await db.execute(sql.SQL("SELECT " + text))
             assert raised.value.sqlstate == "42883"
-            assert raised.value.diag.message_primary == f"function {said} does not exist"
+            assert raised.value.diag.message_primary == f"function {signature} does not exist"
             assert await one(db, "SELECT 1") == 1
             await db.close()
 
@@ -224,19 +224,19 @@ class TestDriver:
             await db.close()
 
     @pytest.mark.parametrize(
-        ("asked", "told"),
+        ("asked", "reported"),
         [("utf-8", "UTF8"), ("Unicode", "UTF8"), ("SQL_ASCII", "SQL_ASCII")],
     )
-    async def test_sql_ascii_is_accepted(self, asked: str, told: str) -> None:
+    async def test_sql_ascii_is_accepted(self, asked: str, reported: str) -> None:
         """It does not change any byte; psql uses it in the locale C."""
         async with serving() as front:
             db = await connected(front, client_encoding=asked)
-            assert db.info.parameter_status("client_encoding") == told
-            assert await one(db, "SHOW client_encoding") in (told, told.encode())
+            assert db.info.parameter_status("client_encoding") == reported
+            assert await one(db, "SHOW client_encoding") in (reported, reported.encode())
             await db.execute("SET client_encoding TO 'UTF8'")
             assert db.info.parameter_status("client_encoding") == "UTF8"
             await db.execute(sql.SQL(f"SET client_encoding = {asked!r}"))
-            assert db.info.parameter_status("client_encoding") == told
+            assert db.info.parameter_status("client_encoding") == reported
             with pytest.raises(psycopg.Error) as raised:
                 await db.execute("SET client_encoding TO 'LATIN1'")
             assert raised.value.sqlstate == "22023"
@@ -246,18 +246,18 @@ class TestDriver:
         """And changes are reported to drivers."""
         async with serving() as front:
             db = await connected(front, application_name="first")
-            told = db.info.parameter_status
-            assert told("application_name") == "first"
+            reported = db.info.parameter_status
+            assert reported("application_name") == "first"
             await db.execute("SET application_name = 'My App'")
             cursor = await db.execute("SHOW application_name")
             assert (cursor.statusmessage, await cursor.fetchone()) == ("SHOW", ("My App",))
-            assert told("application_name") == "My App"
+            assert reported("application_name") == "My App"
             await db.execute("SET TIME ZONE 'Europe/Berlin'")
-            assert told("TimeZone") == await one(db, "SHOW timezone") == "Europe/Berlin"
+            assert reported("TimeZone") == await one(db, "SHOW timezone") == "Europe/Berlin"
             await db.execute("SET timezone TO DEFAULT")
-            assert told("TimeZone") == await one(db, "SHOW timezone") == "UTC"
+            assert reported("TimeZone") == await one(db, "SHOW timezone") == "UTC"
             await db.execute("RESET ALL")
-            assert told("application_name") == await one(db, "SHOW application_name") == "first"
+            assert reported("application_name") == await one(db, "SHOW application_name") == "first"
             for asked, named in (
                 ("timezone", "TimeZone"),
                 ("datestyle", "DateStyle"),
@@ -503,26 +503,30 @@ class TestBytes:
         """The responses are the same."""
         talk = _startup(user="u", database="d") + _talk()
         async with serving() as front:
-            whole = await _said(front, [talk])
+            whole = await _responses_to(front, [talk])
             assert whole.count(b"SELECT 1\0") == 3
-            singles = await _said(front, [talk[at : at + 1] for at in range(len(talk))])
+            singles = await _responses_to(front, [talk[at : at + 1] for at in range(len(talk))])
             assert _without_key(singles) == _without_key(whole)
 
     async def test_a_portal_ends_with_its_transaction(self) -> None:
         """Or at the next Sync, so that clients do not have to close portals."""
         async with serving() as front:
             one, two, sync = _bound("one"), _bound("two"), wire.message(b"S")
-            alone = await _said(front, [_startup(user="u"), one, sync, one, sync, two, sync])
+            alone = await _responses_to(
+                front, [_startup(user="u"), one, sync, one, sync, two, sync]
+            )
             assert alone.count(wire.BIND_COMPLETE) == 3
-            assert b"C34000\0" in await _said(
+            assert b"C34000\0" in await _responses_to(
                 front, [_startup(user="u"), one, sync, _executed("one"), sync]
             )
             begin, end = (wire.message(b"Q", word) for word in (b"BEGIN\0", b"COMMIT\0"))
             within = [begin, one, sync, _executed("one"), sync]
-            assert b"SELECT 1\0" in await _said(front, [_startup(user="u"), *within])
-            assert b"C42P03\0" in await _said(front, [_startup(user="u"), *within, one, sync])
+            assert b"SELECT 1\0" in await _responses_to(front, [_startup(user="u"), *within])
+            assert b"C42P03\0" in await _responses_to(
+                front, [_startup(user="u"), *within, one, sync]
+            )
             after = [*within, end, _executed("one"), sync]
-            assert b"C34000\0" in await _said(front, [_startup(user="u"), *after])
+            assert b"C34000\0" in await _responses_to(front, [_startup(user="u"), *after])
 
     async def test_a_response_does_not_wait_for_the_next_query(self) -> None:
         """Even if they arrived together, and the next one has to wait for a leader."""
@@ -546,10 +550,10 @@ class TestBytes:
             query = wire.message(b"Q", b"SELECT 1\0")
             begin = wire.message(b"Q", b"BEGIN\0")
             unnamed = [_startup(user="u"), begin, _bound("", "")]
-            told = await _said(front, [*unnamed, query, _executed("")])
-            assert b"C34000\0" in told
-            told = await _said(front, [*unnamed, query, wire.message(b"D", b"S\0")])
-            assert b"C26000\0" in told
+            reported = await _responses_to(front, [*unnamed, query, _executed("")])
+            assert b"C34000\0" in reported
+            reported = await _responses_to(front, [*unnamed, query, wire.message(b"D", b"S\0")])
+            assert b"C26000\0" in reported
 
     async def test_the_objects_of_a_connection_are_limited(
         self, monkeypatch: pytest.MonkeyPatch
@@ -558,14 +562,14 @@ class TestBytes:
         monkeypatch.setattr(connection, "OBJECTS_MAX", 40)
         async with serving() as front:
             sets = [wire.message(b"Q", b"SET a%d = 1\0" % number) for number in range(40)]
-            assert b"C53400\0" in await _said(front, [_startup(user="u"), *sets])
+            assert b"C53400\0" in await _responses_to(front, [_startup(user="u"), *sets])
             again = wire.message(b"Q", b"SET a = 1\0") * 100
-            assert b"C53400\0" not in await _said(front, [_startup(user="u"), again])
+            assert b"C53400\0" not in await _responses_to(front, [_startup(user="u"), again])
             begin = wire.message(b"Q", b"BEGIN\0")
             many = b"".join(_bound(f"p{number}", f"s{number}") for number in range(40))
             full = [_startup(user="u"), begin, many, _bound("", "") * 2]
-            assert b"C53400\0" not in await _said(front, full)
-            assert b"C53400\0" in await _said(front, [*full, _bound("p40", "s40")])
+            assert b"C53400\0" not in await _responses_to(front, full)
+            assert b"C53400\0" in await _responses_to(front, [*full, _bound("p40", "s40")])
 
     @settings(max_examples=scaled(60))
     @given(st.data())
@@ -577,8 +581,8 @@ class TestBytes:
 
         async def run() -> None:
             async with serving() as front:
-                await _said(front, [bytes(talk)])
-                assert b"SELECT 1\0" in await _said(
+                await _responses_to(front, [bytes(talk)])
+                assert b"SELECT 1\0" in await _responses_to(
                     front, [_startup(user="u", database="d") + _talk()]
                 )
 
@@ -628,7 +632,7 @@ def _executed(portal: str) -> bytes:
     return wire.message(b"E", f"{portal}\0".encode() + struct.pack("!i", 0))
 
 
-async def _said(front: PostgresFront, parts: list[bytes]) -> bytes:
+async def _responses_to(front: PostgresFront, parts: list[bytes]) -> bytes:
     reader, writer = await asyncio.open_connection(*front.addresses[0])
     try:
         for part in parts:

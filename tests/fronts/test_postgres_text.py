@@ -190,7 +190,7 @@ class TestValues:
         assert values.encode(value, oid, is_binary=True) == binary
 
     @pytest.mark.parametrize(
-        ("text", "oid", "code", "said"),
+        ("text", "oid", "code", "fragment"),
         [
             (str(2**63), INT8, "22003", f'value "{2**63}" is out of range for type bigint'),
             (str(-(2**63) - 1), INT8, "22003", "out of range for type bigint"),
@@ -202,9 +202,9 @@ class TestValues:
             ("", INT8, "22P02", 'invalid input syntax for type bigint: ""'),
         ],
     )
-    def test_invalid_integers(self, text: str, oid: int, code: str, said: str) -> None:
+    def test_invalid_integers(self, text: str, oid: int, code: str, fragment: str) -> None:
         """With PostgreSQL's message."""
-        with pytest.raises(SqlError, match=re.escape(said)) as raised:
+        with pytest.raises(SqlError, match=re.escape(fragment)) as raised:
             values.from_text(text, oid)
         assert raised.value.code == code
 

@@ -76,7 +76,7 @@ async def test_pools_have_separate_tasks() -> None:
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "said"),
+    ("path", "body", "fragment"),
     [
         ("bump_session", {}, "session_id"),
         ("bump_session", {"session_id": "7"}, "session_id"),
@@ -88,12 +88,12 @@ async def test_pools_have_separate_tasks() -> None:
         ("%00/start_session", {}, "pool"),
     ],
 )
-async def test_invalid_arguments_are_reported(path: str, body: object, said: str) -> None:
+async def test_invalid_arguments_are_reported(path: str, body: object, fragment: str) -> None:
     """400, with the name of the field and a hint."""
     async with calling() as call:
         status, answer = await call(path, body)
         assert (status, answer["sqlstate"]) == (400, "22023")
-        assert said in answer["message"]
+        assert fragment in answer["message"]
 
 
 async def test_invalid_bodies() -> None:

@@ -84,8 +84,8 @@ def wall() -> WallClock:
 async def api(wall: WallClock) -> AsyncIterator[FrontClient]:
     """Yield a front and its client, with a node whose time the test controls."""
     node = LocalNode()
-    async with asking(front(node, wall), node) as asker:
-        yield asker
+    async with asking(front(node, wall), node) as client:
+        yield client
 
 
 async def joined(api: FrontClient) -> str:
@@ -130,7 +130,7 @@ class TestJoin:
             assert got.headers["Content-Type"] == "application/json"
             assert set(got.headers) == {"Content-Type", "Content-Length", "Date", "Server"}
             token = issue(position, NOW_S, KEY)
-            assert got.said == (200, f'{{"token":"{token}"}}\n')
+            assert got.status_and_text == (200, f'{{"token":"{token}"}}\n')
         wall.now_ms += 5_999
         assert await joined(api) == issue(4, NOW_S + 5, KEY)
 
@@ -163,9 +163,12 @@ class TestJoin:
         """The reason is in the log."""
         monkeypatch.setattr(limits, "ROOMS_MAX", 0)
         got = await api.call("POST", "/join")
-        assert got.said == (500, "failed to issue token\n")
+        assert got.status_and_text == (500, "failed to issue token\n")
         headers = {"Authorization": issue(1, NOW_S, KEY)}
-        assert (await api.get("/status", headers=headers)).said == (503, "Redis not ready\n")
+        assert (await api.get("/status", headers=headers)).status_and_text == (
+            503,
+            "Redis not ready\n",
+        )
 
 
 class TestWindow:
@@ -219,7 +222,7 @@ class TestStatus:
         """The position is an integer, and the order of fields is fixed."""
         token = await joined(api)
         got = await api.call(method, "/status", headers={"Authorization": f"Bearer {token}"})
-        assert got.said == (200, '{"position":1,"status":"active"}\n')
+        assert got.status_and_text == (200, '{"position":1,"status":"active"}\n')
         assert got.headers["Content-Type"] == "application/json"
 
     @pytest.mark.parametrize("form", ["Bearer {}", "Bearer{}", "Bearer   {}  ", "{}"])
@@ -235,13 +238,13 @@ class TestStatus:
         """The comparison is case-sensitive."""
         token = await joined(api)
         got = await api.get("/status", headers={"Authorization": form.format(token)})
-        assert got.said == (400, "invalid token\n")
+        assert got.status_and_text == (400, "invalid token\n")
 
     async def test_needs_the_header(self, api: FrontClient) -> None:
         """400, not 401."""
         for headers in ({}, {"Authorization": ""}):
             got = await api.get("/status", headers=headers)
-            assert got.said == (400, "missing Authorization header\n")
+            assert got.status_and_text == (400, "missing Authorization header\n")
             assert got.headers["X-Content-Type-Options"] == "nosniff"
             assert "WWW-Authenticate" not in got.headers
 
@@ -254,7 +257,7 @@ class TestStatus:
         assert (await status(api, token)) == (1, "active")
         wall.now_ms += 1
         got = await api.get("/status", headers={"Authorization": token})
-        assert got.said == (400, "invalid token\n")
+        assert got.status_and_text == (400, "invalid token\n")
 
     async def test_accepts_positions_from_another_server(self, api: FrontClient) -> None:
         """And creates the room."""
@@ -269,22 +272,22 @@ class TestProbes:
         api.node.leader = None
         for method in ("GET", "POST"):
             got = await api.call(method, "/livez")
-            assert got.said == (200, "ok")
+            assert got.status_and_text == (200, "ok")
             assert got.headers["Content-Type"] == TEXT
 
     async def test_readyz_needs_a_leader(self, api: FrontClient) -> None:
         """It responds immediately."""
         got = await api.get("/readyz")
-        assert got.said == (200, "ok")
+        assert got.status_and_text == (200, "ok")
         assert got.headers["Content-Type"] == TEXT
         api.node.leader = None
         got = await api.get("/readyz")
-        assert got.said == (503, "Redis not ready\n")
+        assert got.status_and_text == (503, "Redis not ready\n")
 
     async def test_other_paths_are_not_found(self, api: FrontClient) -> None:
         """With the response of Go's router."""
         for path in ("/", "/join/", "/status/x", "/metrics"):
-            assert (await api.call("POST", path)).said == (404, "404 page not found\n")
+            assert (await api.call("POST", path)).status_and_text == (404, "404 page not found\n")
 
 
 class TestTokens:
@@ -310,19 +313,19 @@ class TestTokens:
         """The library of the original."""
         program = go_programs.program("sync")
 
-        def said(*arguments: str) -> str:
+        def run_go(*arguments: str) -> str:
             ran = subprocess.run([program, *arguments], check=True, capture_output=True, text=True)
             return ran.stdout.strip()
 
-        assert said("sign", "secret", "10", str(NOW_S)) == VECTOR
+        assert run_go("sign", "secret", "10", str(NOW_S)) == VECTOR
         now_s = wall_ms() // 1000
-        assert said("verify", "secret", issue(12_345, now_s, KEY)) == "12345"
-        theirs = said("sign", "secret", "77", str(now_s))
+        assert run_go("verify", "secret", issue(12_345, now_s, KEY)) == "12345"
+        theirs = run_go("sign", "secret", "77", str(now_s))
         assert theirs == issue(77, now_s, KEY)
         assert verify(theirs, KEY, now_ms=wall_ms()) == 77
         for bad in (issue(3, NOW_S, KEY), issue(3, now_s, b"other"), "nonsense"):
             with pytest.raises(subprocess.CalledProcessError):
-                said("verify", "secret", bad)
+                run_go("verify", "secret", bad)
 
     @given(
         position=st.integers(1, 2**63 - 1), now_s=st.integers(0, 2**40), key=st.binary(max_size=80)
@@ -481,8 +484,14 @@ class TestCluster:
         headers = {"Authorization": issue(1, NOW_S, KEY)}
         async with asking(made, node) as api:
             node.fail_with = Timeout("late")
-            assert (await api.call("POST", "/join")).said == (500, "failed to issue token\n")
-            assert (await api.get("/status", headers=headers)).said == (503, "Redis not ready\n")
+            assert (await api.call("POST", "/join")).status_and_text == (
+                500,
+                "failed to issue token\n",
+            )
+            assert (await api.get("/status", headers=headers)).status_and_text == (
+                503,
+                "Redis not ready\n",
+            )
             node.fail_with = ShuttingDown("leaving")
             with pytest.raises(aiohttp.ClientConnectionError):
                 await api.call("POST", "/join")
@@ -495,9 +504,9 @@ class TestCluster:
             async with asking(front(node, wall), node) as api:
                 tokens = [await joined(api) for _ in range(3)]
                 assert await statuses(api, tokens) == ["active", "waiting", "waiting"]
-        (said,) = (log for log in logs if log["log_level"] == "warning")
-        assert "PUT /v1/rooms/session-queue" in said["event"]
-        assert (said["size"], said["configured_size"]) == (1, 2)
+        (entry,) = (log for log in logs if log["log_level"] == "warning")
+        assert "PUT /v1/rooms/session-queue" in entry["event"]
+        assert (entry["size"], entry["configured_size"]) == (1, 2)
         info = node.machine.rooms.view(ROOM, 0)
         assert info is not None and info.window_size == 1
 

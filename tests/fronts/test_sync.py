@@ -50,16 +50,16 @@ NOBODY = "11111111-2222-4333-8444-555555555555"
 async def api() -> AsyncIterator[FrontClient]:
     """Yield a front and its client, with a node whose time the test controls."""
     node = LocalNode()
-    async with asking(SyncFront(context_of(node)), node) as asker:
-        yield asker
+    async with asking(SyncFront(context_of(node)), node) as client:
+        yield client
 
 
 @pytest.fixture
 async def strict() -> AsyncIterator[FrontClient]:
     """The same with `front_sync_strict`."""
     node = LocalNode()
-    async with asking(SyncFront(context_of(node), is_strict=True), node) as asker:
-        yield asker
+    async with asking(SyncFront(context_of(node), is_strict=True), node) as client:
+        yield client
 
 
 async def made(api: FrontClient, query: str = "") -> str:
@@ -146,7 +146,7 @@ class TestNew:
 
     async def test_strict_durations_have_no_days(self, strict: FrontClient) -> None:
         got = await strict.get("/fifo/new?done_timeout=2d")
-        assert got.said == (400, "invalid done timeout\n")
+        assert got.status_and_text == (400, "invalid done timeout\n")
 
     async def test_an_unused_queue_lives_for_five_minutes(self, strict: FrontClient) -> None:
         """The interval in which the original destroys unused queues."""
@@ -158,7 +158,7 @@ class TestNew:
         query = "&".join(f"{name}_timeout=soon" for name in reversed(names))
         for name in names:
             got = await api.get(f"/fifo/new?{query}")
-            assert got.said == (400, f"invalid {name.replace('_', ' ')} timeout\n")
+            assert got.status_and_text == (400, f"invalid {name.replace('_', ' ')} timeout\n")
             assert got.headers["Content-Type"] == TEXT
             assert got.headers["X-Content-Type-Options"] == "nosniff"
             query = query.replace(f"&{name}_timeout=soon", "").replace(f"{name}_timeout=soon", "")
@@ -196,7 +196,7 @@ class TestNew:
         self, api: FrontClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(limits, "FIFOS_MAX", 0)
-        assert (await api.get("/fifo/new")).said == (500, "db create failed\n")
+        assert (await api.get("/fifo/new")).status_and_text == (500, "db create failed\n")
 
 
 class TestTicket:
@@ -213,14 +213,14 @@ class TestTicket:
 
     @pytest.mark.parametrize("text", ["nonsense", "1", NOBODY[:-1], f"{NOBODY}0", "%20", "%ff"])
     async def test_an_invalid_uuid_is_a_bad_request(self, api: FrontClient, text: str) -> None:
-        assert (await api.get(f"/fifo/{text}/ticket")).said == (400, "invalid uuid\n")
+        assert (await api.get(f"/fifo/{text}/ticket")).status_and_text == (400, "invalid uuid\n")
 
     async def test_an_unknown_queue_is_not_found(self, api: FrontClient) -> None:
         """Before the parameters are checked."""
         got = await api.get(f"/fifo/{NOBODY}/ticket?wait_timeout=soon")
-        assert got.said == (404, "fifo not found\n")
+        assert got.status_and_text == (404, "fifo not found\n")
         got = await api.get(f"/fifo/{uuid.UUID(int=0)}/ticket")
-        assert got.said == (404, "fifo not found\n")
+        assert got.status_and_text == (404, "fifo not found\n")
 
     async def test_any_form_of_the_queues_uuid_is_accepted(self, api: FrontClient) -> None:
         """As in google/uuid."""
@@ -237,12 +237,15 @@ class TestTicket:
         found = api.node.machine.fifos._tickets[ticket]
         times = (found.wait_timeout_ms, found.accept_timeout_ms, found.done_timeout_ms)
         assert times == (3_000, 0, 86_400_000)
-        for query, said in (
+        for query, fragment in (
             ("done_timeout=x&accept_timeout=x&wait_timeout=x", "invalid wait timeout\n"),
             ("done_timeout=x&accept_timeout=x", "invalid accept timeout\n"),
             ("done_timeout=x&unused_destroy_timeout=x", "invalid done timeout\n"),
         ):
-            assert (await api.get(f"/fifo/{fifo}/ticket?{query}")).said == (400, said)
+            assert (await api.get(f"/fifo/{fifo}/ticket?{query}")).status_and_text == (
+                400,
+                fragment,
+            )
         assert info(api, fifo).length == 1
 
     async def test_its_own_timeouts_are_ignored_otherwise(self, api: FrontClient) -> None:
@@ -258,7 +261,10 @@ class TestTicket:
     ) -> None:
         fifo = await made(api)
         monkeypatch.setattr(limits, "TICKETS_PER_FIFO_MAX", 0)
-        assert (await api.get(f"/fifo/{fifo}/ticket")).said == (500, "db create failed\n")
+        assert (await api.get(f"/fifo/{fifo}/ticket")).status_and_text == (
+            500,
+            "db create failed\n",
+        )
 
 
 class TestWait:
@@ -268,7 +274,7 @@ class TestWait:
         ticket = await taken(api, fifo)
         for _ in range(3):
             got = await api.get(f"/fifo/{fifo}/wait/{ticket}")
-            assert got.said == (200, "")
+            assert got.status_and_text == (200, "")
             assert set(got.headers) == {"Content-Length", "Date", "Server"}
         assert line(api, fifo) == [(ticket, "accepted")]
 
@@ -281,8 +287,8 @@ class TestWait:
             await api.begin(f"/fifo/{fifo}/wait/{second}", parked=place) for place in range(1, 5)
         ]
         assert not any(one.done() for one in waiting)
-        assert (await api.get(f"/fifo/{fifo}/done/{first}")).said == (200, "")
-        assert {(await one).said for one in waiting} == {(200, "")}
+        assert (await api.get(f"/fifo/{fifo}/done/{first}")).status_and_text == (200, "")
+        assert {(await one).status_and_text for one in waiting} == {(200, "")}
         assert line(api, fifo) == [(second, "accepted")]
 
     async def test_a_timeout_keeps_the_ticket(self, api: FrontClient) -> None:
@@ -296,7 +302,7 @@ class TestWait:
             await asyncio.sleep(0)
             assert not asked.done()
             api.node.advance(1)
-            assert (await asked).said == (408, "wait timeout reached\n")
+            assert (await asked).status_and_text == (408, "wait timeout reached\n")
         assert line(api, fifo)[1] == (second, "waiting")
 
     async def test_without_a_timeout_it_continues_waiting(self, api: FrontClient) -> None:
@@ -324,7 +330,7 @@ class TestWait:
         second = await taken(api, fifo)
         asked = await api.begin(f"/fifo/{fifo}/wait/{second}", parked=1)
         assert (await api.get(f"/fifo/{fifo}/done/{second}")).status == 200
-        assert (await asked).said == (200, "")
+        assert (await asked).status_and_text == (200, "")
 
     async def test_a_wait_before_done_is_never_too_late(self, api: FrontClient) -> None:
         """A hundred waits and a `done` in one burst."""
@@ -387,7 +393,7 @@ class TestWait:
             assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
             assert not done.done()
             gone.close()
-            assert (await done).said == (200, "")
+            assert (await done).status_and_text == (200, "")
             writer.close()
 
     async def test_too_many_waits_are_a_queue_error(
@@ -398,7 +404,7 @@ class TestWait:
         second = await taken(api, fifo)
         monkeypatch.setattr(limits, "PARKED_MAX", 0)
         got = await api.get(f"/fifo/{fifo}/wait/{second}")
-        assert got.said == (500, "updating ticket queue failed\n")
+        assert got.status_and_text == (500, "updating ticket queue failed\n")
 
 
 class TestDone:
@@ -409,10 +415,10 @@ class TestDone:
         await api.get(f"/fifo/{fifo}/wait/{tickets[0]}")
         for gone in (2, 0, 1):
             got = await api.get(f"/fifo/{fifo}/done/{tickets[gone]}")
-            assert got.said == (200, "")
+            assert got.status_and_text == (200, "")
             assert set(got.headers) == {"Content-Length", "Date", "Server"}
             again = await api.get(f"/fifo/{fifo}/done/{tickets[gone]}")
-            assert again.said == (404, "ticket not found\n")
+            assert again.status_and_text == (404, "ticket not found\n")
         assert line(api, fifo) == [(tickets[3], "notified")]
 
     async def test_done_takes_effect_without_its_client(self, api: FrontClient) -> None:
@@ -432,7 +438,7 @@ class TestWaitAndDone:
         self, api: FrontClient, call: str, text: str
     ) -> None:
         got = await api.get(f"/fifo/nonsense/{call}/{text}")
-        assert got.said == (400, "invalid ticket uuid\n")
+        assert got.status_and_text == (400, "invalid ticket uuid\n")
         assert got.headers["Content-Type"] == TEXT
 
     async def test_an_unknown_ticket_is_not_found(self, api: FrontClient, call: str) -> None:
@@ -440,7 +446,7 @@ class TestWaitAndDone:
         fifo = await made(api)
         for part in (fifo, NOBODY, "nonsense", fifo.upper(), "%0a", "%ff", "x" * 300):
             got = await api.get(f"/fifo/{part}/{call}/{NOBODY}")
-            assert got.said == (404, "ticket not found\n"), part
+            assert got.status_and_text == (404, "ticket not found\n"), part
 
     async def test_a_ticket_of_another_queue_is_a_bad_request(
         self, api: FrontClient, call: str
@@ -450,10 +456,10 @@ class TestWaitAndDone:
         ticket = await taken(api, fifo)
         for part in (other, NOBODY, fifo.upper(), f"{{{fifo}}}", fifo.replace("-", ""), "%0a"):
             got = await api.get(f"/fifo/{part}/{call}/{ticket}")
-            assert got.said == (400, "ticket does not belong to fifo\n"), part
+            assert got.status_and_text == (400, "ticket does not belong to fifo\n"), part
         assert line(api, fifo) == [(ticket, "notified")]
         got = await api.get(f"/fifo/{fifo}/{call}/urn:uuid:{ticket.upper()}")
-        assert got.said == (200, "")
+        assert got.status_and_text == (200, "")
 
     async def test_a_ticket_of_a_destroyed_queue_is_not_found(
         self, api: FrontClient, call: str
@@ -462,7 +468,7 @@ class TestWaitAndDone:
         ticket = await taken(api, fifo)
         api.node.advance(10_000)
         got = await api.get(f"/fifo/{fifo}/{call}/{ticket}")
-        assert got.said == (404, "ticket not found\n")
+        assert got.status_and_text == (404, "ticket not found\n")
 
 
 class TestTimeouts:
@@ -477,7 +483,7 @@ class TestTimeouts:
         assert (await asked).status == 200
         assert line(api, fifo) == [(second, "accepted")]
         got = await api.get(f"/fifo/{fifo}/wait/{first}")
-        assert got.said == (404, "ticket not found\n")
+        assert got.status_and_text == (404, "ticket not found\n")
 
     async def test_a_turn_that_is_not_done_ends(self, api: FrontClient) -> None:
         """Its timeout starts when it is accepted."""
@@ -488,7 +494,7 @@ class TestTimeouts:
         api.node.advance(8_000)
         assert (await asked).status == 200
         got = await api.get(f"/fifo/{fifo}/done/{first}")
-        assert got.said == (404, "ticket not found\n")
+        assert got.status_and_text == (404, "ticket not found\n")
 
     async def test_zero_disables_the_timeout(self, api: FrontClient) -> None:
         """As in sync's README."""
@@ -510,13 +516,16 @@ class TestTimeouts:
         api.node.advance(9_999)
         assert line(api, fifo) == [(second, "accepted")]
         api.node.advance(1)
-        assert (await api.get(f"/fifo/{fifo}/ticket")).said == (404, "fifo not found\n")
+        assert (await api.get(f"/fifo/{fifo}/ticket")).status_and_text == (404, "fifo not found\n")
         assert api.node.machine.counts().fifo_tickets == 0
 
     @pytest.mark.parametrize(
-        ("accepts", "said"), [(False, "was not accepted in time"), (True, "was not marked as done")]
+        ("accepts", "fragment"),
+        [(False, "was not accepted in time"), (True, "was not marked as done")],
     )
-    async def test_a_wait_reports_the_timeout_of_its_ticket(self, accepts: bool, said: str) -> None:
+    async def test_a_wait_reports_the_timeout_of_its_ticket(
+        self, accepts: bool, fragment: str
+    ) -> None:
         """If the ticket existed when the wait began."""
         node = LocalNode()
         async with asking(SyncFront(context_of(node)), node) as api:
@@ -533,7 +542,7 @@ class TestTimeouts:
             node.fail_with = None
             got = await asked
             assert got.status == 410
-            assert got.body.decode().startswith(f"ticket {ticket} {said}")
+            assert got.body.decode().startswith(f"ticket {ticket} {fragment}")
             assert got.body.endswith(b" in time\n")
 
 
@@ -629,7 +638,7 @@ class TestCluster:
             assert (await asked).status == 200
 
     @pytest.mark.parametrize(
-        ("path", "said"),
+        ("path", "fragment"),
         [
             ("/fifo/new", "db create failed\n"),
             (f"/fifo/{NOBODY}/ticket", "db query failed\n"),
@@ -638,13 +647,15 @@ class TestCluster:
             (f"/fifo/x/done/{NOBODY}", "db delete failed\n"),
         ],
     )
-    async def test_errors_of_the_cluster_are_database_errors(self, path: str, said: str) -> None:
+    async def test_errors_of_the_cluster_are_database_errors(
+        self, path: str, fragment: str
+    ) -> None:
         """A stopping node closes the connection instead."""
         node = LocalNode()
         front = SyncFront(context_of(node, timeout_s=0.01))
         async with asking(front, node) as api:
             node.fail_with = Timeout("late")
-            assert (await api.get(path)).said == (500, said)
+            assert (await api.get(path)).status_and_text == (500, fragment)
             node.fail_with = ShuttingDown("leaving")
             with pytest.raises(aiohttp.ClientConnectionError):
                 await api.get(path)
@@ -700,7 +711,7 @@ class TestRouter:
     )
     async def test_other_paths_are_not_found(self, api: FrontClient, path: str) -> None:
         """Even with a trailing slash."""
-        assert (await api.get(path)).said == (404, "404 page not found\n")
+        assert (await api.get(path)).status_and_text == (404, "404 page not found\n")
 
     async def test_unclean_paths_are_redirected(self, api: FrontClient) -> None:
         got = await api.get("/fifo//new?wait_timeout=1s")

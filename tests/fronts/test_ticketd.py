@@ -45,7 +45,7 @@ class Ticketd:
     async def good(self, method: str, path: str, **more: Any) -> Any:
         """Send a request that must succeed, and return its JSON value."""
         got = await self.call(method, path, **more)
-        assert got.status == 200, got.said
+        assert got.status == 200, got.status_and_text
         assert got.headers["Content-Type"] == "application/json"
         assert got.body.endswith(b"\n")
         return json.loads(got.body)
@@ -468,7 +468,7 @@ async def test_too_much_data_is_reported_before_the_session(ticketd: Ticketd) ->
     found = (await ticketd.good("GET", "/dump/resources/r"))["r"]["Tickets"]["t"]["Data"]
     assert base64.b64decode(found) == bytes(range(256)) * 4
     got = await ticketd.call("POST", "/tickets/r?sessid=nobody&name=t", data=b"x" * 1025)
-    assert got.said == (413, "http: request body too large\n")
+    assert got.status_and_text == (413, "http: request body too large\n")
     assert got.headers["Connection"] == "close"
 
 

@@ -147,13 +147,13 @@ async def make_api() -> AsyncIterator[MakeApi]:
     made: list[Api] = []
 
     async def make(node: Any = None, clock: Any = None, **settings: Any) -> Api:
-        behind = LocalNode() if node is None else node
+        served = LocalNode() if node is None else node
         gateway = Gateway(
-            behind, GatewaySettings(**{"linger_ms": 20} | settings), clock=clock or monotonic
+            served, GatewaySettings(**{"linger_ms": 20} | settings), clock=clock or monotonic
         )
         await gateway.start("127.0.0.1", 0)
         session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
-        made.append(Api(gateway, behind, session))
+        made.append(Api(gateway, served, session))
         return made[-1]
 
     yield make

@@ -24,7 +24,7 @@ from coterie.net.http import UNREAD_BYTES_MAX
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.conftest import Api, MakeApi
-from tests.gateway.test_server import OPEN, Wire, until_inside
+from tests.gateway.test_server import OPEN, Wire, until_in_progress
 from tests.polling import until
 from tests.walks import scaled
 
@@ -91,7 +91,7 @@ def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scheduler, "_DEFERRED_S", math.inf)
 
 
-class Side:
+class Server:
     """A server and its node."""
 
     def __init__(self, **more: Any) -> None:
@@ -105,12 +105,12 @@ class Side:
             OpenSession("2" * 16, 60_000),
             OpenSession("3" * 16, 1_000),
         ):
-            await self.order(command)
+            await self.apply(command)
         self.node.advance(2_000)
-        await self.order(AcquireLock(ONE, "held"))
+        await self.apply(AcquireLock(ONE, "held"))
         self.node.taken.clear()
 
-    async def order(self, command: Any) -> None:
+    async def apply(self, command: Any) -> None:
         """Apply a command, without the server."""
         self.node.submit(command, lambda reply: None)
         await turns()
@@ -120,7 +120,7 @@ class Side:
         protocol = self.gateway.accept()
         return protocol, Pipe(protocol)
 
-    async def tell(self, pieces: Iterable[bytes], then: Any = None) -> tuple[bytes, bool]:
+    async def send(self, pieces: Iterable[bytes], then: Any = None) -> tuple[bytes, bool]:
         """Send data in pieces, call a function, disconnect, and return the output."""
         protocol, pipe = self.connect()
         for piece in pieces:
@@ -129,10 +129,10 @@ class Side:
             await turns()
         if then is not None:
             await then(self)
-        told = plain(pipe.written), protocol._is_ending
+        output = plain(pipe.written), protocol._is_ending
         pipe.close()
         await turns()
-        return told
+        return output
 
     async def close(self) -> None:
         await self.gateway.stop(grace_s=0.1)
@@ -142,7 +142,7 @@ class Pair:
     """Two equal servers. One gets split data, and the other one gets it in one piece."""
 
     def __init__(self, **more: Any) -> None:
-        self.cut, self.whole = self.both = Side(**more), Side(**more)
+        self.cut, self.whole = self.both = Server(**more), Server(**more)
 
     async def open(self) -> Pair:
         await self.cut.open()
@@ -151,12 +151,12 @@ class Pair:
 
     async def same(self, *pieces: bytes, then: Any = None) -> bytes:
         """Send the same data to both, and return the responses, which must be equal."""
-        got, closed = await self.cut.tell(pieces, then)
-        wanted, wanted_closed = await self.whole.tell([b"".join(pieces)], then)
+        got, closed = await self.cut.send(pieces, then)
+        wanted, wanted_closed = await self.whole.send([b"".join(pieces)], then)
         assert got == wanted
         assert closed == wanted_closed
         assert self.cut.node.parked == self.whole.node.parked == 0
-        assert asked(self.cut) == asked(self.whole)
+        assert commands_of(self.cut) == commands_of(self.whole)
         assert len(self.cut.node.abandoned) == len(self.whole.node.abandoned)
         assert self.cut.gateway.in_progress == self.whole.gateway.in_progress == 0
         return got
@@ -166,9 +166,9 @@ class Pair:
         await self.whole.close()
 
 
-def asked(side: Side) -> str:
+def commands_of(server: Server) -> str:
     """Return the commands that a node received, without random values."""
-    return re.sub(r"nonce='\w*'", "", repr(side.node.taken))
+    return re.sub(r"nonce='\w*'", "", repr(server.node.taken))
 
 
 def plain(answer: bytes) -> bytes:
@@ -193,15 +193,17 @@ async def pair() -> Any:
 
 
 @pytest.fixture
-async def side() -> Any:
+async def server() -> Any:
     """Return a server."""
-    made = Side()
+    made = Server()
     await made.open()
     yield made
     await made.close()
 
 
-def ask(line: str, body: bytes | None = None, *fields: str | bytes, host: str = "x") -> bytes:
+def request_bytes(
+    line: str, body: bytes | None = None, *fields: str | bytes, host: str = "x"
+) -> bytes:
     """Return a request as bytes."""
     lines = [line.encode("latin-1") + b" HTTP/1.1", b"Host: " + host.encode()]
     lines += [field if isinstance(field, bytes) else field.encode("latin-1") for field in fields]
@@ -212,7 +214,9 @@ def ask(line: str, body: bytes | None = None, *fields: str | bytes, host: str = 
 
 def acquire(name: str = "a", session: str = ONE, *fields: str) -> bytes:
     """Return a request for a lock as bytes."""
-    return ask(f"POST /v1/locks/{name}/acquire", b'{"session":"%s"}' % session.encode(), *fields)
+    return request_bytes(
+        f"POST /v1/locks/{name}/acquire", b'{"session":"%s"}' % session.encode(), *fields
+    )
 
 
 JSON, CBOR = "Content-Type: application/json", "Content-Type: application/cbor"
@@ -221,69 +225,77 @@ SESSION = b'{"ttl":"30s","name":"n","meta":{"b":1,"a":[null,"\xc3\xa9"]}}'
 
 # Valid and invalid requests in the format of the SDK.
 PLAIN = {
-    "open": ask("POST /v1/sessions", SESSION, JSON),
-    "open_bare": ask("POST /v1/sessions", b'{"ttl":500}'),
-    "open_curl": ask(
+    "open": request_bytes("POST /v1/sessions", SESSION, JSON),
+    "open_bare": request_bytes("POST /v1/sessions", b'{"ttl":500}'),
+    "open_curl": request_bytes(
         "POST /v1/sessions", b'{"ttl":500}', "Content-Type: application/x-www-form-urlencoded"
     ),
-    "open_keep_alive": ask("POST /v1/sessions", b'{"ttl":500}', "Connection: Keep-Alive"),
+    "open_keep_alive": request_bytes("POST /v1/sessions", b'{"ttl":500}', "Connection: Keep-Alive"),
     "acquire": acquire(),
-    "acquire_shared": ask("POST /v1/locks/s/acquire", BODY[:-1] + b',"mode":"shared"}', JSON),
+    "acquire_shared": request_bytes(
+        "POST /v1/locks/s/acquire", BODY[:-1] + b',"mode":"shared"}', JSON
+    ),
     "acquire_held": acquire("held", TWO),
     "acquire_gone": acquire("a", GONE),
     "acquire_unknown": acquire("a", "nobody"),
-    "acquire_query": ask("POST /v1/locks/a/acquire?wait=0", BODY),
-    "wait_twice": ask("POST /v1/locks/a/acquire?wait=5s", BODY[:-1] + b',"wait":"5s"}'),
-    "wait_long": ask("POST /v1/locks/a/acquire?wait=5000h", BODY),
-    "wait_unspelled": ask("POST /v1/locks/a/acquire?wiat=5s", BODY),
-    "query_twice": ask("POST /v1/locks/a/acquire?wait=0&wait=0", BODY),
-    "query_empty": ask("POST /v1/locks/a/acquire?", BODY),
-    "query_of_marks": ask("POST /v1/locks/a/acquire???", BODY),
-    "query_encoded": ask("POST /v1/locks/a/acquire?w%61it=0+ms", BODY),
-    "query_broken": ask("POST /v1/locks/a/acquire?wait=%f", BODY),
-    "query_no_utf8": ask("POST /v1/locks/a/acquire?wait=%ff", BODY),
-    "release": ask("POST /v1/locks/held/release", BODY[:-1] + b',"token":5}'),
-    "release_stale": ask("POST /v1/locks/held/release", BODY[:-1] + b',"token":4}'),
-    "release_free": ask("POST /v1/locks/free/release", BODY[:-1] + b',"token":4}'),
-    "check": ask("POST /v1/locks/held/check", b'{"token":5}', JSON),
-    "check_stale": ask("POST /v1/locks/held/check?consistency=stale", b'{"token":5}'),
-    "keepalive": ask(f"POST /v1/sessions/{ONE}/keepalive"),
-    "keepalive_empty": ask(f"POST /v1/sessions/{ONE}/keepalive", b""),
-    "keepalive_gone": ask(f"POST /v1/sessions/{GONE}/keepalive", b"{}"),
-    "keepalive_many": ask(
+    "acquire_query": request_bytes("POST /v1/locks/a/acquire?wait=0", BODY),
+    "wait_twice": request_bytes("POST /v1/locks/a/acquire?wait=5s", BODY[:-1] + b',"wait":"5s"}'),
+    "wait_long": request_bytes("POST /v1/locks/a/acquire?wait=5000h", BODY),
+    "wait_unspelled": request_bytes("POST /v1/locks/a/acquire?wiat=5s", BODY),
+    "query_twice": request_bytes("POST /v1/locks/a/acquire?wait=0&wait=0", BODY),
+    "query_empty": request_bytes("POST /v1/locks/a/acquire?", BODY),
+    "query_of_marks": request_bytes("POST /v1/locks/a/acquire???", BODY),
+    "query_encoded": request_bytes("POST /v1/locks/a/acquire?w%61it=0+ms", BODY),
+    "query_broken": request_bytes("POST /v1/locks/a/acquire?wait=%f", BODY),
+    "query_no_utf8": request_bytes("POST /v1/locks/a/acquire?wait=%ff", BODY),
+    "release": request_bytes("POST /v1/locks/held/release", BODY[:-1] + b',"token":5}'),
+    "release_stale": request_bytes("POST /v1/locks/held/release", BODY[:-1] + b',"token":4}'),
+    "release_free": request_bytes("POST /v1/locks/free/release", BODY[:-1] + b',"token":4}'),
+    "check": request_bytes("POST /v1/locks/held/check", b'{"token":5}', JSON),
+    "check_stale": request_bytes("POST /v1/locks/held/check?consistency=stale", b'{"token":5}'),
+    "keepalive": request_bytes(f"POST /v1/sessions/{ONE}/keepalive"),
+    "keepalive_empty": request_bytes(f"POST /v1/sessions/{ONE}/keepalive", b""),
+    "keepalive_gone": request_bytes(f"POST /v1/sessions/{GONE}/keepalive", b"{}"),
+    "keepalive_many": request_bytes(
         "POST /v1/sessions/keepalive", b'{"sessions":["%s","x"]}' % TWO.encode(), JSON
     ),
-    "close_gone": ask(f"DELETE /v1/sessions/{GONE}"),
-    "close_unknown": ask("DELETE /v1/sessions/nobody"),
-    "close_with_body": ask("DELETE /v1/sessions/nobody", b"{}"),
-    "close_with_nonsense": ask("DELETE /v1/sessions/nobody", b"[1]"),
-    "show": ask("GET /v1/locks/held"),
-    "show_stale": ask("GET /v1/locks/held?consistency=stale", None, "Accept: */*"),
-    "show_wrongly": ask("GET /v1/locks/held?consistency=perhaps"),
-    "show_with_body": ask("GET /v1/locks/held", b"{}"),
-    "show_session": ask(f"GET /v1/sessions/{ONE}"),
-    "show_word": ask("GET /v1/sessions/keepalive"),
-    "show_nobody": ask("GET /v1/sessions/nobody"),
-    "show_gone": ask(f"GET /v1/sessions/{GONE}"),
-    "list": ask("GET /v1/locks?prefix=h&limit=3"),
-    "list_wrongly": ask("GET /v1/locks?limit=0"),
-    "list_sessions": ask("GET /v1/sessions", None, "Accept: application/cbor"),
-    "cbor": ask("POST /v1/locks/c/acquire", cbor.encode({"session": ONE}), CBOR),
-    "cbor_asked": ask("POST /v1/locks/c/acquire", BODY, JSON, "Accept: application/cbor;q=0.9"),
-    "cbor_refused": ask("POST /v1/locks/c/acquire", cbor.encode({"session": 1}), CBOR),
-    "cbor_broken": ask("POST /v1/locks/c/acquire", b"\xff\x00", CBOR),
-    "cbor_problem": ask("POST /v1/locks/held/acquire", cbor.encode({"session": TWO}), CBOR),
-    "cbor_to_json": ask(
+    "close_gone": request_bytes(f"DELETE /v1/sessions/{GONE}"),
+    "close_unknown": request_bytes("DELETE /v1/sessions/nobody"),
+    "close_with_body": request_bytes("DELETE /v1/sessions/nobody", b"{}"),
+    "close_with_nonsense": request_bytes("DELETE /v1/sessions/nobody", b"[1]"),
+    "show": request_bytes("GET /v1/locks/held"),
+    "show_stale": request_bytes("GET /v1/locks/held?consistency=stale", None, "Accept: */*"),
+    "show_wrongly": request_bytes("GET /v1/locks/held?consistency=perhaps"),
+    "show_with_body": request_bytes("GET /v1/locks/held", b"{}"),
+    "show_session": request_bytes(f"GET /v1/sessions/{ONE}"),
+    "show_word": request_bytes("GET /v1/sessions/keepalive"),
+    "show_nobody": request_bytes("GET /v1/sessions/nobody"),
+    "show_gone": request_bytes(f"GET /v1/sessions/{GONE}"),
+    "list": request_bytes("GET /v1/locks?prefix=h&limit=3"),
+    "list_wrongly": request_bytes("GET /v1/locks?limit=0"),
+    "list_sessions": request_bytes("GET /v1/sessions", None, "Accept: application/cbor"),
+    "cbor": request_bytes("POST /v1/locks/c/acquire", cbor.encode({"session": ONE}), CBOR),
+    "cbor_asked": request_bytes(
+        "POST /v1/locks/c/acquire", BODY, JSON, "Accept: application/cbor;q=0.9"
+    ),
+    "cbor_refused": request_bytes("POST /v1/locks/c/acquire", cbor.encode({"session": 1}), CBOR),
+    "cbor_broken": request_bytes("POST /v1/locks/c/acquire", b"\xff\x00", CBOR),
+    "cbor_problem": request_bytes(
+        "POST /v1/locks/held/acquire", cbor.encode({"session": TWO}), CBOR
+    ),
+    "cbor_to_json": request_bytes(
         "POST /v1/locks/c/acquire", cbor.encode({"session": ONE}), CBOR, "Accept: application/json"
     ),
-    "type_unknown": ask("POST /v1/locks/a/acquire", BODY, "Content-Type: text/plain; a=b"),
-    "type_with_charset": ask("POST /v1/locks/a/acquire", BODY, f"{JSON}; charset=utf-8"),
-    "body_none": ask("POST /v1/locks/a/acquire"),
-    "body_broken": ask("POST /v1/locks/a/acquire", b'{"session":'),
-    "body_no_utf8": ask("POST /v1/locks/a/acquire", b'{"session":"\xff"}'),
-    "body_unknown_field": ask("POST /v1/locks/a/acquire", BODY[:-1] + b',"sesion":1}'),
-    "body_wrong_type": ask("POST /v1/locks/a/acquire", b'{"session":1}'),
-    "body_line_ends": ask("POST /v1/locks/a/acquire", b'\r\n\r\n{"session":1}\r\n\r\n'),
+    "type_unknown": request_bytes(
+        "POST /v1/locks/a/acquire", BODY, "Content-Type: text/plain; a=b"
+    ),
+    "type_with_charset": request_bytes("POST /v1/locks/a/acquire", BODY, f"{JSON}; charset=utf-8"),
+    "body_none": request_bytes("POST /v1/locks/a/acquire"),
+    "body_broken": request_bytes("POST /v1/locks/a/acquire", b'{"session":'),
+    "body_no_utf8": request_bytes("POST /v1/locks/a/acquire", b'{"session":"\xff"}'),
+    "body_unknown_field": request_bytes("POST /v1/locks/a/acquire", BODY[:-1] + b',"sesion":1}'),
+    "body_wrong_type": request_bytes("POST /v1/locks/a/acquire", b'{"session":1}'),
+    "body_line_ends": request_bytes("POST /v1/locks/a/acquire", b'\r\n\r\n{"session":1}\r\n\r\n'),
     "name_encoded": acquire("a%2Fb%20%C3%A9"),
     "name_lower_hex": acquire("a%2fb"),
     "name_of_percent": acquire("%25"),
@@ -301,42 +313,42 @@ PLAIN = {
     "field_spaced": acquire("a", ONE, "X-Trace:    a  b"),
     "field_unspaced": acquire("a", ONE, "X-Trace:a"),
     "field_in_capitals": acquire("a", ONE, "ACCEPT: application/cbor"),
-    "host_odd": ask("GET /v1/locks/held", host="[::1]:7101"),
+    "host_odd": request_bytes("GET /v1/locks/held", host="[::1]:7101"),
     "authorization": acquire("a", ONE, "Authorization: Bearer x"),
-    "pass_none": ask("GET /v1/rooms/lobby/status"),
-    "pass_odd": ask("GET /v1/rooms/lobby/status", None, "authorization:   Basic eDp5"),
-    "pass_bad": ask("GET /v1/rooms/lobby/status", None, "Authorization: Bearer a.b.c"),
+    "pass_none": request_bytes("GET /v1/rooms/lobby/status"),
+    "pass_odd": request_bytes("GET /v1/rooms/lobby/status", None, "authorization:   Basic eDp5"),
+    "pass_bad": request_bytes("GET /v1/rooms/lobby/status", None, "Authorization: Bearer a.b.c"),
 }
 
 # Requests in other formats.
 ODD = {
-    "livez": ask("GET /livez"),
-    "cluster": ask("GET /v1/cluster"),
-    "head": ask("HEAD /v1/locks/held"),
-    "not_found": ask("GET /v1/nothing"),
-    "wrong_method": ask("GET /v1/locks/a/acquire"),
-    "wrong_method_body": ask("PUT /v1/locks/a/acquire", BODY),
-    "options": ask("OPTIONS /v1/locks/a/acquire"),
+    "livez": request_bytes("GET /livez"),
+    "cluster": request_bytes("GET /v1/cluster"),
+    "head": request_bytes("HEAD /v1/locks/held"),
+    "not_found": request_bytes("GET /v1/nothing"),
+    "wrong_method": request_bytes("GET /v1/locks/a/acquire"),
+    "wrong_method_body": request_bytes("PUT /v1/locks/a/acquire", BODY),
+    "options": request_bytes("OPTIONS /v1/locks/a/acquire"),
     "options_all": b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n",
     "connect": b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n",
-    "absolute": ask("GET http://x/v1/locks/held"),
-    "absolute_odd": ask("GET http://[::x/v1/locks/held"),
-    "fragment": ask("GET /v1/locks/held#there"),
-    "word_encoded": ask("POST /v1/locks/a/%61cquire", BODY),
-    "word_or_name": ask("POST /v1/sessions/%6beepalive", b'{"sessions":[]}'),
-    "version_encoded": ask("GET /v%31/locks/held"),
-    "slash_more": ask("POST /v1/locks/a/acquire/", BODY),
-    "slash_twice": ask("POST /v1/locks//a/acquire", BODY),
-    "dots": ask("POST /v1/locks/../locks/acquire", BODY),
+    "absolute": request_bytes("GET http://x/v1/locks/held"),
+    "absolute_odd": request_bytes("GET http://[::x/v1/locks/held"),
+    "fragment": request_bytes("GET /v1/locks/held#there"),
+    "word_encoded": request_bytes("POST /v1/locks/a/%61cquire", BODY),
+    "word_or_name": request_bytes("POST /v1/sessions/%6beepalive", b'{"sessions":[]}'),
+    "version_encoded": request_bytes("GET /v%31/locks/held"),
+    "slash_more": request_bytes("POST /v1/locks/a/acquire/", BODY),
+    "slash_twice": request_bytes("POST /v1/locks//a/acquire", BODY),
+    "dots": request_bytes("POST /v1/locks/../locks/acquire", BODY),
     "dot_name": acquire("."),
     "dots_name": acquire(".."),
     "raw_path": b"GET /v1/locks/\xff HTTP/1.1\r\nHost: x\r\n\r\n",
-    "bar_path": ask("GET /v1/locks/a|b"),
-    "path_long": ask("GET /v1/locks/" + "a" * 3000),
+    "bar_path": request_bytes("GET /v1/locks/a|b"),
+    "path_long": request_bytes("GET /v1/locks/" + "a" * 3000),
     "close": acquire("a", ONE, "Connection: close"),
     "upgrade": acquire("a", ONE, "Connection: Upgrade", "Upgrade: websocket"),
     "connection_list": acquire("a", ONE, "Connection: keep-alive, X-Trace"),
-    "origin": ask(
+    "origin": request_bytes(
         "POST /v1/sessions",
         b'{"ttl":500}',
         "Content-Type: application/x-www-form-urlencoded",
@@ -365,12 +377,12 @@ ODD = {
     "fields_too_many": acquire("a", ONE, *(f"X-{number}: a" for number in range(200))),
     "field_long": acquire("a", ONE, "X-Trace: " + "a" * 5000),
     "field_too_long": acquire("a", ONE, "X-Trace: " + "a" * 9000),
-    "body_large": ask("POST /v1/locks/a/acquire", b" " * 70_000),
-    "body_huge": ask("POST /v1/locks/a/acquire", None, "Content-Length: 99999999") + b"{",
+    "body_large": request_bytes("POST /v1/locks/a/acquire", b" " * 70_000),
+    "body_huge": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: 99999999") + b"{",
     "version_old": b"GET /v1/locks/held HTTP/1.0\r\nHost: x\r\n\r\n",
     "version_new": b"GET /v1/locks/held HTTP/1.2\r\nHost: x\r\n\r\n",
-    "method_small": ask("get /v1/locks/held"),
-    "method_unknown": ask("FETCH /v1/locks/held"),
+    "method_small": request_bytes("get /v1/locks/held"),
+    "method_unknown": request_bytes("FETCH /v1/locks/held"),
     "tls": b"\x16\x03\x01\x02\x00\x01\x00\r\n\r\n",
     "line_only": b"HELLO\r\n\r\n",
     "lines_before": b"\r\n\r\n" + acquire(),
@@ -383,33 +395,42 @@ CHUNKS = b"%x\r\n%s\r\n0\r\n\r\n" % (len(BODY), BODY)
 SMUGGLING = {
     "length_twice_same": LENGTH + b"Content-Length: %d\r\n\r\n" % len(BODY) + BODY + SMUGGLED,
     "length_twice": LENGTH + b"Content-Length: 0\r\n\r\n" + BODY + SMUGGLED,
-    "length_list": ask("POST /v1/locks/a/acquire", None, f"Content-Length: {len(BODY)}, 0")
+    "length_list": request_bytes(
+        "POST /v1/locks/a/acquire", None, f"Content-Length: {len(BODY)}, 0"
+    )
     + BODY
     + SMUGGLED,
-    "length_signed": ask("POST /v1/locks/a/acquire", None, f"Content-Length: +{len(BODY)}")
+    "length_signed": request_bytes(
+        "POST /v1/locks/a/acquire", None, f"Content-Length: +{len(BODY)}"
+    )
     + BODY
     + SMUGGLED,
-    "length_negative": ask("POST /v1/locks/a/acquire", None, "Content-Length: -1") + SMUGGLED,
-    "length_hex": ask("POST /v1/locks/a/acquire", None, "Content-Length: 0x0") + SMUGGLED,
-    "length_zeros": ask("POST /v1/locks/a/acquire", None, f"Content-Length: 00{len(BODY)}")
+    "length_negative": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: -1")
+    + SMUGGLED,
+    "length_hex": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: 0x0") + SMUGGLED,
+    "length_zeros": request_bytes(
+        "POST /v1/locks/a/acquire", None, f"Content-Length: 00{len(BODY)}"
+    )
     + BODY
     + SMUGGLED,
-    "length_spaced": ask("POST /v1/locks/a/acquire", None, "Content-Length: 2 6") + BODY + SMUGGLED,
-    "length_too_short": ask("POST /v1/locks/a/acquire", None, "Content-Length: 3") + BODY,
-    "length_without": ask("POST /v1/locks/a/acquire") + BODY + SMUGGLED,
-    "length_of_get": ask("GET /v1/locks/held", SMUGGLED) + SMUGGLED,
-    "length_of_delete": ask("DELETE /v1/sessions/nobody", SMUGGLED) + SMUGGLED,
-    "chunked": ask("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked")
+    "length_spaced": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: 2 6")
+    + BODY
+    + SMUGGLED,
+    "length_too_short": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: 3") + BODY,
+    "length_without": request_bytes("POST /v1/locks/a/acquire") + BODY + SMUGGLED,
+    "length_of_get": request_bytes("GET /v1/locks/held", SMUGGLED) + SMUGGLED,
+    "length_of_delete": request_bytes("DELETE /v1/sessions/nobody", SMUGGLED) + SMUGGLED,
+    "chunked": request_bytes("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked")
     + CHUNKS
     + SMUGGLED,
     "chunked_and_length": LENGTH + b"Transfer-Encoding: chunked\r\n\r\n" + CHUNKS + SMUGGLED,
-    "length_and_chunked": ask(
+    "length_and_chunked": request_bytes(
         "POST /v1/locks/a/acquire", CHUNKS + SMUGGLED, "Transfer-Encoding: chunked"
     ),
-    "chunked_oddly": ask("POST /v1/locks/a/acquire", None, "Transfer-Encoding: xchunked")
+    "chunked_oddly": request_bytes("POST /v1/locks/a/acquire", None, "Transfer-Encoding: xchunked")
     + CHUNKS
     + SMUGGLED,
-    "chunked_spaced": ask("POST /v1/locks/a/acquire", None, "Transfer-Encoding : chunked")
+    "chunked_spaced": request_bytes("POST /v1/locks/a/acquire", None, "Transfer-Encoding : chunked")
     + CHUNKS
     + SMUGGLED,
     "chunked_folded": LENGTH
@@ -419,7 +440,8 @@ SMUGGLING = {
     "chunked_after_nul": LENGTH
     + b"X-Trace: a\x00\r\nTransfer-Encoding: chunked\r\n\r\n"
     + SMUGGLED,
-    "chunked_te": ask("POST /v1/locks/a/acquire", BODY, "TE: trailers, chunked") + SMUGGLED,
+    "chunked_te": request_bytes("POST /v1/locks/a/acquire", BODY, "TE: trailers, chunked")
+    + SMUGGLED,
     "colon_spaced": LENGTH.replace(b"Content-Length:", b"Content-Length :")
     + b"\r\n"
     + BODY
@@ -498,11 +520,11 @@ CASES = {**PLAIN, **ODD, **SMUGGLING}
 @pytest.mark.parametrize(
     ("outcome", "name"), [(key, name) for key, names in EXPECTED.items() for name in names.split()]
 )
-async def test_each_request_has_its_response(side: Side, outcome: str, name: str) -> None:
+async def test_each_request_has_its_response(server: Server, outcome: str, name: str) -> None:
     """Refused requests have no effect."""
-    got, _ = await side.tell([CASES[name]])
+    got, _ = await server.send([CASES[name]])
     statuses = b" ".join(re.findall(rb"HTTP/1\.[01] (\d+)", got)).decode()
-    assert f"{statuses}: {len(side.node.taken)}" == outcome
+    assert f"{statuses}: {len(server.node.taken)}" == outcome
 
 
 def test_the_table_is_complete() -> None:
@@ -559,9 +581,9 @@ def compared() -> Iterator[Callable[[Callable[[Pair], Awaitable[T]]], T]]:
             runner.run(pair.close())
 
 
-def cut(data: bytes, places: Iterable[float]) -> list[bytes]:
+def cut(data: bytes, positions: Iterable[float]) -> list[bytes]:
     """Split data at positions from 0 to 1."""
-    at = sorted({int(place * len(data)) for place in places} | {0, len(data)})
+    at = sorted({int(position * len(data)) for position in positions} | {0, len(data)})
     return [data[start:end] for start, end in pairwise(at)]
 
 
@@ -571,8 +593,8 @@ def test_pipelined_requests_are_answered_in_order() -> None:
 
         @settings(max_examples=scaled(100), suppress_health_check=list(HealthCheck))
         @given(several, st.lists(st.floats(0, 1), max_size=3))
-        def same(data: bytes, places: list[float]) -> None:
-            run(lambda pair: pair.same(*cut(data, places)))
+        def same(data: bytes, positions: list[float]) -> None:
+            run(lambda pair: pair.same(*cut(data, positions)))
 
         same()
 
@@ -594,8 +616,8 @@ def test_damaged_requests_do_not_depend_on_splitting() -> None:
             st.integers(0, 3),
             field_bytes,
         )
-        def same(data: bytes, place: float, less: int, more: bytes) -> None:
-            at = int(place * len(data))
+        def same(data: bytes, position: float, less: int, more: bytes) -> None:
+            at = int(position * len(data))
             damaged = data[:at] + more + data[at + less :]
             run(lambda pair: pair.same(damaged[:at], damaged[at:] + SMUGGLED))
 
@@ -613,18 +635,18 @@ async def test_responses_to_repeats_with_a_key(
     assert b"idempotency_key_reused" in other
 
 
-WAITING = ask("POST /v1/locks/held/acquire?wait=30s", b'{"session":"%s"}' % TWO.encode())
+WAITING = request_bytes("POST /v1/locks/held/acquire?wait=30s", b'{"session":"%s"}' % TWO.encode())
 RELEASE = ReleaseLock(ONE, "held", 5)
 
 
 async def test_a_waiting_request_is_granted(pair: Pair) -> None:
     """Requests after it are answered later."""
 
-    async def grant(side: Side) -> None:
-        assert side.node.parked == 1
-        await side.order(RELEASE)
-        await side.order(ReleaseLock(TWO, "held", 7))
-        await side.order(AcquireLock(ONE, "held"))
+    async def grant(server: Server) -> None:
+        assert server.node.parked == 1
+        await server.apply(RELEASE)
+        await server.apply(ReleaseLock(TWO, "held", 7))
+        await server.apply(AcquireLock(ONE, "held"))
 
     got = await pair.same(WAITING, PLAIN["show"] + ODD["livez"], acquire(), then=grant)
     assert got.count(b"HTTP/1.1 200 OK") == got.count(b"HTTP/1.1") == 4
@@ -634,8 +656,8 @@ async def test_a_waiting_request_is_granted(pair: Pair) -> None:
 async def test_a_waiting_request_times_out(pair: Pair) -> None:
     """409, and it leaves the queue."""
 
-    async def pass_time(side: Side) -> None:
-        side.node.advance(30_000)
+    async def pass_time(server: Server) -> None:
+        server.node.advance(30_000)
         await turns()
 
     assert b"lock_held" in await pair.same(WAITING, then=pass_time)
@@ -644,8 +666,8 @@ async def test_a_waiting_request_times_out(pair: Pair) -> None:
 async def test_a_disconnected_client_leaves_the_queue(pair: Pair) -> None:
     """Requests after it are not executed."""
 
-    async def look(side: Side) -> None:
-        assert side.node.parked == 1
+    async def look(server: Server) -> None:
+        assert server.node.parked == 1
 
     assert await pair.same(WAITING + acquire(), then=look) == b""
     assert len(pair.cut.node.abandoned) == 1
@@ -655,14 +677,14 @@ async def test_a_disconnected_client_leaves_the_queue(pair: Pair) -> None:
 @pytest.mark.parametrize("error", [NoLeader("nobody"), Timeout("late"), Overloaded("full")])
 async def test_errors_of_the_node(pair: Pair, error: Any) -> None:
     """For commands and reads."""
-    for side in pair.both:
-        side.node.fail_with = error
+    for server in pair.both:
+        server.node.fail_with = error
     await pair.same(acquire() + PLAIN["show"] + PLAIN["check"])
-    for side in pair.both:
-        side.node.refuse_with = error
+    for server in pair.both:
+        server.node.refuse_with = error
     await pair.same(acquire() + PLAIN["cbor"])
-    for side in pair.both:
-        side.node.refuse_with = RuntimeError("ours")  # type: ignore[assignment]
+    for server in pair.both:
+        server.node.refuse_with = RuntimeError("ours")  # type: ignore[assignment]
     assert b'"code":"internal"' in await pair.same(acquire() + acquire())
 
 
@@ -676,8 +698,8 @@ async def test_limits_of_requests_in_progress() -> None:
 
 async def test_responses_close_connections_while_draining(pair: Pair) -> None:
     """Requests after the first one are not executed."""
-    for side in pair.both:
-        side.gateway.drain()
+    for server in pair.both:
+        server.gateway.drain()
     got = await pair.same(acquire() + acquire("b"))
     assert got.count(b"Connection: close") == got.count(b"HTTP/1.1") == 1
     assert b"Connection: close" in await pair.same(PLAIN["body_broken"])
@@ -685,21 +707,21 @@ async def test_responses_close_connections_while_draining(pair: Pair) -> None:
     assert len(pair.cut.node.taken) == 1
 
 
-async def test_a_chunked_request_is_the_last_one(side: Side) -> None:
+async def test_a_chunked_request_is_the_last_one(server: Server) -> None:
     """Data after the last chunk is ignored."""
-    protocol, pipe = side.connect()
+    protocol, pipe = server.connect()
     protocol.data_received(SMUGGLING["chunked"])
     await turns()
     protocol.data_received(acquire())
     await turns()
-    assert len(side.node.taken) == 1
+    assert len(server.node.taken) == 1
     assert b"Connection: close" in pipe.written
     pipe.close()
 
 
-async def test_the_number_of_chunks_is_limited(side: Side) -> None:
-    protocol, pipe = side.connect()
-    protocol.data_received(ask("POST /v1/sessions", None, "Transfer-Encoding: chunked"))
+async def test_the_number_of_chunks_is_limited(server: Server) -> None:
+    protocol, pipe = server.connect()
+    protocol.data_received(request_bytes("POST /v1/sessions", None, "Transfer-Encoding: chunked"))
     for _ in range(BODY_BYTES_MAX + 1):
         protocol.data_received(b"1\r\n \r\n")
     await until(lambda: pipe.written)
@@ -707,9 +729,9 @@ async def test_the_number_of_chunks_is_limited(side: Side) -> None:
     pipe.close()
 
 
-async def test_buffered_requests_are_limited(side: Side) -> None:
+async def test_buffered_requests_are_limited(server: Server) -> None:
     """While a request waits, at most 64 KiB are read."""
-    protocol, pipe = side.connect()
+    protocol, pipe = server.connect()
     protocol.data_received(WAITING)
     await turns()
     count = 0
@@ -717,7 +739,7 @@ async def test_buffered_requests_are_limited(side: Side) -> None:
         protocol.data_received(PLAIN["show"])
         count += 1
     assert len(protocol._unread) < UNREAD_BYTES_MAX + len(PLAIN["show"]) + 1
-    await side.order(RELEASE)
+    await server.apply(RELEASE)
     while not pipe.is_reading:
         assert len(protocol._unread) > 0
         await asyncio.sleep(0)
@@ -729,9 +751,9 @@ async def test_buffered_requests_are_limited(side: Side) -> None:
     pipe.close()
 
 
-async def test_reading_stops_after_many_requests_in_one_chunk(side: Side) -> None:
+async def test_reading_stops_after_many_requests_in_one_chunk(server: Server) -> None:
     """Until most of them have their responses."""
-    protocol, pipe = side.connect()
+    protocol, pipe = server.connect()
     protocol.data_received(acquire() + ODD["livez"] * 3_000)
     assert not pipe.is_reading
     await turns()
@@ -744,17 +766,17 @@ async def test_reading_stops_after_many_requests_in_one_chunk(side: Side) -> Non
     pipe.close()
 
 
-async def test_clients_that_do_not_read_are_limited(side: Side) -> None:
+async def test_clients_that_do_not_read_are_limited(server: Server) -> None:
     """No requests are executed while the output is full; later, the connection is closed."""
-    protocol, pipe = side.connect()
+    protocol, pipe = server.connect()
     protocol.data_received(acquire())
     protocol.pause_writing()
     protocol.data_received(acquire("b"))
     await turns()
-    assert len(side.node.taken) == 1
+    assert len(server.node.taken) == 1
     protocol.resume_writing()
     await turns()
-    assert len(side.node.taken) == 2
+    assert len(server.node.taken) == 2
     assert pipe.written.count(b"HTTP/1.1 200 OK") == 2
     protocol.data_received(ODD["livez"])
     await turns()
@@ -762,15 +784,15 @@ async def test_clients_that_do_not_read_are_limited(side: Side) -> None:
     protocol.data_received(acquire("c"))
     protocol.force_close()
     await turns()
-    assert len(side.node.taken) == 2
-    assert side.gateway.connections == 0
+    assert len(server.node.taken) == 2
+    assert server.gateway.connections == 0
 
 
 async def test_an_encoding_error_closes_one_connection(
-    side: Side, caplog: pytest.LogCaptureFixture
+    server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Other clients and the node are not affected."""
-    (broken, broken_pipe), (other, other_pipe) = side.connect(), side.connect()
+    (broken, broken_pipe), (other, other_pipe) = server.connect(), server.connect()
     broken_pipe.breaks_with = RuntimeError("the transport is broken")
     broken.data_received(acquire())
     other.data_received(acquire("b"))
@@ -779,15 +801,15 @@ async def test_an_encoding_error_closes_one_connection(
     assert broken_pipe.is_closing()
     other_pipe.close()
     await turns()
-    assert side.gateway.in_progress == side.gateway.connections == 0
+    assert server.gateway.in_progress == server.gateway.connections == 0
 
 
-async def test_requests_are_counted(side: Side) -> None:
+async def test_requests_are_counted(server: Server) -> None:
     """By route and status; 499 for disconnected clients."""
-    side.node.advance(1_000)
-    await side.tell([acquire() + PLAIN["acquire_held"] + PLAIN["body_broken"] + PLAIN["show"]])
-    await side.tell([WAITING])
-    page = side.gateway.metrics.page(float("inf")).decode()
+    server.node.advance(1_000)
+    await server.send([acquire() + PLAIN["acquire_held"] + PLAIN["body_broken"] + PLAIN["show"]])
+    await server.send([WAITING])
+    page = server.gateway.metrics.page(float("inf")).decode()
     counts = re.findall(
         r'coterie_http_requests_total{.*route="/v1/locks/(.*)",status="(\d+)"} (\S+)', page
     )
@@ -800,12 +822,12 @@ async def test_requests_are_counted(side: Side) -> None:
     ]
 
 
-async def test_a_chunked_body_is_parsed_in_steps(side: Side) -> None:
+async def test_a_chunked_body_is_parsed_in_steps(server: Server) -> None:
     """Other clients have their turns between them."""
-    (flood, flood_pipe), (other, other_pipe) = side.connect(), side.connect()
+    (flood, flood_pipe), (other, other_pipe) = server.connect(), server.connect()
     chunks = b"1\r\n \r\n" * 60_000 + CHUNKS
     flood.data_received(
-        ask("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked") + chunks
+        request_bytes("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked") + chunks
     )
     other.data_received(acquire("b"))
     while not other_pipe.written:
@@ -814,30 +836,30 @@ async def test_a_chunked_body_is_parsed_in_steps(side: Side) -> None:
     await until(lambda: flood_pipe.written.startswith(b"HTTP/1.1 200 "))
 
 
-async def test_reading_a_body_does_not_end_the_limit_of_buffered_requests(side: Side) -> None:
-    protocol, pipe = side.connect()
+async def test_reading_a_body_does_not_end_the_limit_of_buffered_requests(server: Server) -> None:
+    protocol, pipe = server.connect()
     protocol.data_received(WAITING + PLAIN["show"] * 3_000)
     await turns()
-    assert (side.node.parked, pipe.is_reading) == (1, False)
+    assert (server.node.parked, pipe.is_reading) == (1, False)
 
 
-async def test_a_disconnected_client_is_abandoned_at_once(side: Side) -> None:
+async def test_a_disconnected_client_is_abandoned_at_once(server: Server) -> None:
     """In the next iteration of the event loop, it could get a grant."""
-    protocol, _ = side.connect()
+    protocol, _ = server.connect()
     protocol.data_received(WAITING)
     await turns()
     protocol.connection_lost(None)
-    assert len(side.node.abandoned) == 1
+    assert len(server.node.abandoned) == 1
 
 
 async def test_a_head_has_16_kib(pair: Pair) -> None:
     """However many fields it has, and even if it has no end."""
     fields = [f"X-{number}: " + "a" * 1_000 for number in range(16)]
-    rest = 16 * 1024 - len(ask("GET /livez", None, *fields, "X: "))
+    rest = 16 * 1024 - len(request_bytes("GET /livez", None, *fields, "X: "))
     for extra, status in ((0, b"200"), (1, b"431")):
-        data = ask("GET /livez", None, *fields, "X: " + "a" * (rest + extra))
+        data = request_bytes("GET /livez", None, *fields, "X: " + "a" * (rest + extra))
         assert (await pair.same(data[:9_000], data[9_000:]))[9:12] == status
-    assert (await pair.same(ask("GET /livez", None, *fields * 2)[:-2]))[9:12] == b"431"
+    assert (await pair.same(request_bytes("GET /livez", None, *fields * 2)[:-2]))[9:12] == b"431"
 
 
 @pytest.mark.both_loops
@@ -848,7 +870,7 @@ async def test_a_waiting_client_that_closes_its_side_has_disconnected(api: Api) 
     body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
     for number, fields in enumerate(((), ("Connection: close",)), 1):
         wire = await Wire.to(api)
-        wire.send(ask("POST /v1/locks/orders/acquire", body, *fields))
+        wire.send(request_bytes("POST /v1/locks/orders/acquire", body, *fields))
         await api.until_queued("orders", 1)
         wire.writer.write_eof()
         await api.until_queued("orders", 0)
@@ -860,25 +882,25 @@ async def test_a_waiting_client_that_closes_its_side_has_disconnected(api: Api) 
 @pytest.mark.both_loops
 async def test_a_client_that_closes_its_side_gets_its_responses(api: Api) -> None:
     """As with `printf … | nc`. Then the connection is closed."""
-    show, body = ask("GET /v1/locks/orders"), b'{"ttl":"30s"}'
-    lively = ask("GET /livez", b"", "Connection: close")
+    show, body = request_bytes("GET /v1/locks/orders"), b'{"ttl":"30s"}'
+    closing = request_bytes("GET /livez", b"", "Connection: close")
     for sent, statuses in (
         (show, [200]),
         (ODD["livez"], [200]),
-        (lively, [200]),
+        (closing, [200]),
         (OPEN, [201]),
-        (ask("POST /v1/sessions", body, "Connection: close"), [201]),
-        (ask("GET /nowhere"), [404]),
+        (request_bytes("POST /v1/sessions", body, "Connection: close"), [201]),
+        (request_bytes("GET /nowhere"), [404]),
         (b"no HTTP\r\n\r\n", [400]),
         (show + OPEN + show, [200, 201, 200]),
         (show + ODD["livez"] + show, [200, 200, 200]),
-        (ODD["livez"] + show + lively, [200, 200, 200]),
+        (ODD["livez"] + show + closing, [200, 200, 200]),
     ):
         wire = await Wire.to(api)
         wire.send(sent)
         wire.writer.write_eof()
-        said = await wire.until_closed()
-        assert [int(found) for found in re.findall(rb"HTTP/1\.[01] (\d+)", said)] == statuses
+        output = await wire.until_closed()
+        assert [int(found) for found in re.findall(rb"HTTP/1\.[01] (\d+)", output)] == statuses
         await wire.close()
     assert len(api.node.abandoned) == 0
 
@@ -889,7 +911,7 @@ async def test_a_request_after_a_closed_side_does_not_wait(api: Api) -> None:
     holder, waiter = await api.open(), await api.open()
     await api.acquire("orders", holder)
     body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
-    wait = ask("POST /v1/locks/orders/acquire", body)
+    wait = request_bytes("POST /v1/locks/orders/acquire", body)
     for sent in (OPEN + wait, ODD["livez"] + wait, wait[:-5], wait[:20], b"", OPEN + wait[:-5]):
         wire = await Wire.to(api)
         wire.send(sent)
@@ -908,7 +930,7 @@ async def test_idle_connections_are_closed(make_api: MakeApi) -> None:
     wires = [await Wire.to(api) for _ in range(4)]
     short, long, silent, waiting = wires
     body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
-    waiting.send(ask("POST /v1/locks/orders/acquire", body))
+    waiting.send(request_bytes("POST /v1/locks/orders/acquire", body))
     short.send(OPEN)
     assert (await short.answer())[0] == 201
     long.send(ODD["livez"])
@@ -930,7 +952,7 @@ async def test_a_stopping_server_completes_requests(make_api: MakeApi) -> None:
     waiting, idle = await Wire.to(api), await Wire.to(api)
     waiting.send(ODD["livez"])
     assert (await waiting.answer())[0] == 200
-    waiting.send(ask("POST /v1/locks/orders/acquire", body))
+    waiting.send(request_bytes("POST /v1/locks/orders/acquire", body))
     await api.until_queued("orders", 1)
     stopping = asyncio.get_running_loop().create_task(api.gateway.stop(grace_s=60.0))
     assert await idle.until_closed() == b""
@@ -962,5 +984,5 @@ async def test_many_clients_with_pipelined_requests(api: Api) -> None:
         assert (await wire.answer())[1] == b'{"live":true}\n'
         assert b'"l%d-last"' % number in (await wire.answer())[1]
         await wire.close()
-    await until_inside(api, 0)
+    await until_in_progress(api, 0)
     await until(lambda: api.gateway.connections <= 1)

@@ -114,17 +114,17 @@ async def test_connections_above_the_limit_are_refused(make_api: MakeApi) -> Non
     assert (await idle.answer())[0] == 201
     api.node.is_silent = True
     busy.send(OPEN)
-    await until_inside(api, 1)
+    await until_in_progress(api, 1)
     third = await Wire.to(api)
     assert await idle.until_closed() == b""
     third.send(OPEN)
-    await until_inside(api, 2)
+    await until_in_progress(api, 2)
     fourth = await Wire.to(api)
     fourth.send(OPEN)
-    told = await fourth.until_closed()
-    assert told.startswith(b"HTTP/1.1 503 ")
-    assert b'"code":"overloaded"' in told
-    assert b"Coterie-Index: 1\r\n" in told
+    response = await fourth.until_closed()
+    assert response.startswith(b"HTTP/1.1 503 ")
+    assert b'"code":"overloaded"' in response
+    assert b"Coterie-Index: 1\r\n" in response
     for wire in (busy, idle, third, fourth):
         await wire.close()
 
@@ -146,15 +146,15 @@ async def test_file_descriptors_are_reserved_for_disk_and_peers(api: Api) -> Non
     api.node.is_silent = True
     busy = await Wire.to(api)
     busy.send(OPEN)
-    await until_inside(api, 1)
+    await until_in_progress(api, 1)
     with scarce_descriptors():
         second = await Wire.to(api)
         second.send(OPEN)
-        told = await second.until_closed()
-    assert told.startswith(b"HTTP/1.1 503 ")
+        response = await second.until_closed()
+    assert response.startswith(b"HTTP/1.1 503 ")
     third = await Wire.to(api)
     third.send(OPEN)
-    await until_inside(api, 2)
+    await until_in_progress(api, 2)
     for wire in (busy, second, third):
         await wire.close()
 
@@ -287,7 +287,7 @@ async def test_a_stopped_server_has_closed_all_connections(api: Api) -> None:
     idle, waiting = await Wire.to(api), await Wire.to(api)
     api.node.is_silent = True
     waiting.send(OPEN)
-    await until_inside(api, 1)
+    await until_in_progress(api, 1)
     await api.gateway.stop(grace_s=0.05)
     assert await idle.until_closed() == b""
     await waiting.until_closed()
@@ -301,7 +301,7 @@ async def until_connections(api: Api, count: int) -> None:
     await until(lambda: api.gateway.connections == count)
 
 
-async def until_inside(api: Api, count: int) -> None:
+async def until_in_progress(api: Api, count: int) -> None:
     """Wait until this number of requests is in progress."""
     await until(lambda: api.gateway.in_progress == count)
 

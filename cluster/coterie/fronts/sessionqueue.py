@@ -56,7 +56,7 @@ from coterie.fronts.shared.front import Front, FrontContext
 
 ROOM: Final = "session-queue"
 CHECK_EVERY_MS: Final = 3_000
-TOKEN_LIVES_S: Final = 3 * 3_600
+TOKEN_LIFETIME_S: Final = 3 * 3_600
 TOKEN_CHARACTERS_MAX: Final = 8_190
 
 _KEY_LABEL: Final = b"coterie session-queue tokens, version 1"
@@ -192,8 +192,8 @@ class SessionQueueFront(Front):
         if self._has_checked_settings or view is None:
             return
         self._has_checked_settings = True
-        own = self._settings
-        configured = (own.window_size, own.window_interval_ms, own.active_windows)
+        local = self._settings
+        configured = (local.window_size, local.window_interval_ms, local.active_windows)
         actual = (view.window_size, view.window_interval_ms, view.active_windows)
         if configured != actual:
             _log.warning(
@@ -235,7 +235,7 @@ def issue(position: int, now_s: int, key: bytes) -> str:
     Args:
         now_s: seconds since 1970.
     """
-    claims = f'{{"exp":{now_s + TOKEN_LIVES_S},"iat":{now_s},"sub":{position}}}'
+    claims = f'{{"exp":{now_s + TOKEN_LIFETIME_S},"iat":{now_s},"sub":{position}}}'
     signed = b".".join((_encoded(_HEADER), _encoded(claims.encode())))
     return b".".join((signed, _encoded(hmac.digest(key, signed, "sha256")))).decode()
 

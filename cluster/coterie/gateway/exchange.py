@@ -22,7 +22,7 @@ from coterie.errors import CoterieError, NoLeader
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown
-from coterie.gateway.events.watchers import CUT_OFF, CUT_OFF_MS, GOODBYE, NEW_RIGHTS, Watcher
+from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.route import (
@@ -41,7 +41,7 @@ from coterie.net.http import Connection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
 from coterie.telemetry import logs
 
-CLIENT_GONE_STATUS: Final = 499
+ABANDONED_STATUS: Final = 499
 """Status in the metrics if the client disconnects before the response."""
 
 _ANONYMOUS_PATH_MAX: Final = 100
@@ -176,7 +176,7 @@ class Exchange(ABC):
             check_key(key)
             fingerprint = fingerprint_of(route, command)
             # A renewal must be executed again, even by a cluster at feature level 1.
-            key = None if command.renews else request.principal.own_key(key)
+            key = None if command.renews else request.principal.scoped_key(key)
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
         self._authorize(request, command)
@@ -315,7 +315,7 @@ class Exchange(ABC):
                 node.issue(command)
         if self._task is not None:
             self._task.cancel()
-        self._count(CLIENT_GONE_STATUS)
+        self._count(ABANDONED_STATUS)
 
     def _count(self, status: int, index: int | None = None) -> None:
         """Count the request as ended, in its lane, the metrics and the logs."""
@@ -392,7 +392,7 @@ class Exchange(ABC):
             connection.force_close()
         finally:
             # The client reconnects with its position.
-            context.hub.cut += connection.is_slow
+            context.hub.too_slow += connection.is_slow
             context.hub.leave(watcher)
 
     @abstractmethod
@@ -407,7 +407,7 @@ class Exchange(ABC):
         data = watcher.opening()
         while True:
             yield data
-            if data in {GOODBYE, CUT_OFF, NEW_RIGHTS}:
+            if data in {GOODBYE, NO_LEADER, NEW_RIGHTS}:
                 return
             data = await self._next(watcher, is_stale=is_stale)
 
@@ -431,8 +431,8 @@ class Exchange(ABC):
                     await watcher.woken.wait()
             except TimeoutError:
                 stale_ms = context.node.status().stale_ms
-                if not is_stale and (stale_ms is None or stale_ms >= CUT_OFF_MS):
-                    return CUT_OFF
+                if not is_stale and (stale_ms is None or stale_ms >= NO_LEADER_MS):
+                    return NO_LEADER
                 return watcher.heartbeat()
 
     def has_new_rights(self) -> bool:

@@ -33,7 +33,7 @@ def refusal(head: RequestHead, hosts: Container[str], *, reads_are_safe: bool = 
     if site is None and origin is None and not has_language:
         return None
     host = head.field(b"host") or ""
-    if not _is_own(host, hosts):
+    if not _is_known(host, hosts):
         return f'Host: "{host[:80]}" is not a known name of this node; add it to allowed_hosts'
     is_read = reads_are_safe and head.method in {"GET", "HEAD"}
     if site is not None:
@@ -52,7 +52,7 @@ def refusal(head: RequestHead, hosts: Container[str], *, reads_are_safe: bool = 
     )
 
 
-def _is_own(host: str, hosts: Container[str]) -> bool:
+def _is_known(host: str, hosts: Container[str]) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname or ""
     except ValueError:

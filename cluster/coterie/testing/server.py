@@ -30,10 +30,10 @@ class QuickGateway(Gateway):
     def _late(self, row: Local) -> Local:
         """Return the same route, which creates the document of all routes when it is called."""
 
-        async def act(node: NodeApi, ask: ParsedRequest) -> Response:
+        async def act(node: NodeApi, request: ParsedRequest) -> Response:
             whole = health.routes(self._metrics, self._clock, self._routes, __version__)
             found = next(each for each in whole if each.path == row.path)
             assert isinstance(found, Local)
-            return await found.act(node, ask)
+            return await found.act(node, request)
 
         return replace(row, act=act)

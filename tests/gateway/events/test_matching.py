@@ -73,15 +73,15 @@ def test_find_the_watchers_of_an_entry(number: int, seed: int) -> None:
             for one, wanted in there.items()
             if any(wanted.wants(event, keys_of(event)) for event in events)
         }
-        assert set(crowd.concerned(EntryEvents(1, events))) == expected
+        assert set(crowd.interested(EntryEvents(1, events))) == expected
 
 
 def test_only_the_last_message_has_the_position() -> None:
     """Messages are cached, and the last one depends on the filter."""
     entry = EntryEvents(7, [Event("granted", "lock", f"l{number}", "s", 1) for number in range(3)])
     for prefixes, ids in (((), [2]), (("/locks/l0", "/locks/l1"), [1]), (("/locks/l2",), [0])):
-        told = entry.messages(Filter(prefixes, None))
-        assert [at for at, text in enumerate(told) if b"id: 7\n" in text] == ids
+        texts = entry.messages(Filter(prefixes, None))
+        assert [at for at, text in enumerate(texts) if b"id: 7\n" in text] == ids
     assert entry.messages(Filter(("/fifos",), None)) == []
 
 
@@ -104,6 +104,6 @@ def test_matching_many_events_and_watchers_is_fast(monkeypatch: pytest.MonkeyPat
     entry = EntryEvents(
         1, [Event("freed", "lock", f"l{number:04}", "s", 1) for number in range(1_000)]
     )
-    assert sorted(crowd.concerned(entry)) == list(range(1_000))
+    assert sorted(crowd.interested(entry)) == list(range(1_000))
     assert all(len(entry.messages(wanted)) == 1 for wanted in filters)
     assert len(looked) <= 2_000

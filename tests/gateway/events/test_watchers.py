@@ -63,7 +63,7 @@ class Client:
     def __init__(self, wanted: Filter) -> None:
         self.wanted = wanted
         self.last_id: int | None = None
-        self.told: dict[tuple[int, int], Any] = {}
+        self.received: dict[tuple[int, int], Any] = {}
         self.newest = (0, 0)
         self.lost: list[tuple[int, int]] = []
         self.hub: Hub | None = None
@@ -105,13 +105,13 @@ class Client:
                 self.last_id = int(fields["id"])
             if "data" not in fields or fields["event"] == "open":
                 continue
-            told = msgspec.json.decode(fields["data"])
+            received = msgspec.json.decode(fields["data"])
             if fields["event"] == "resync":
-                self.lost.append((told["lost_after"], told["from"]))
+                self.lost.append((received["lost_after"], received["from"]))
                 continue
-            key = (told["index"], told["seq"])
+            key = (received["index"], received["seq"])
             # Events can be repeated after a reconnect. Otherwise, positions increase.
-            assert self.told.setdefault(key, told) == told
+            assert self.received.setdefault(key, received) == received
             assert key > self.newest
             self.newest = key
 
@@ -153,28 +153,28 @@ async def test_a_client_that_changes_nodes_gets_all_events(number: int, seed: in
             if ahead is not behind:
                 behind.leap(ahead)
         member.apply(rng.choice((0, 1, 5, 30)))
-        rng.choice(hubs)._look()
+        rng.choice(hubs)._dispatch()
         for client in clients:
             if client.hub is None or rng.random() < 0.05:
                 client.come(rng.choice(hubs))
             client.listen(rng)
     for member, hub in zip(members, hubs, strict=True):
         member.apply(10**6)
-        hub._look()
+        hub._dispatch()
     for client in clients:
         client.come(hubs[0])
         client.listen(random.Random(2))
         while client.hub is None:
             client.come(hubs[0])
             client.listen(rng)
-        told = [client.told[key] for key in sorted(client.told)]
+        received = [client.received[key] for key in sorted(client.received)]
         should = [
             event
             for event in right(whole, client.wanted)
             if not any(after < event["index"] <= until for after, until in client.lost)
-            or (event["index"], event["seq"]) in client.told
+            or (event["index"], event["seq"]) in client.received
         ]
-        assert told == should
+        assert received == should
     for hub in hubs:
         hub.close()
 
@@ -193,7 +193,7 @@ async def test_only_watchers_with_matching_events_are_woken() -> None:
         index = member.machine.index + 1
         log.append((index, walk.batch(None)))
         member.apply(1)
-    hub._look()
+    hub._dispatch()
     assert busy.woken.is_set()
     assert not quiet.woken.is_set()
     assert quiet.is_current
@@ -266,7 +266,7 @@ def test_all_events_can_be_encoded(number: int, seed: int) -> None:
     """Their own members do not replace the common ones."""
     walk, machine = AllWalk(random.Random(seed * 100 + number)), Machine(level=LEVEL)
     common = {*event_fields(1, 0, Event("", "lock", ""))}
-    told = 0
+    received = 0
     for index in range(1, 200):
         walk.pass_time(machine)
         walk.read(machine.apply(index, walk.batch(machine)))
@@ -276,8 +276,8 @@ def test_all_events_can_be_encoded(number: int, seed: int) -> None:
         for text in EntryEvents(index, events).messages(Filter((), None)):
             lines = text.decode().split("\n")
             assert lines[-3].startswith("data: {")
-            told += 1
-    assert told > 100
+            received += 1
+    assert received > 100
 
 
 def test_all_kinds_of_objects_have_a_path() -> None:

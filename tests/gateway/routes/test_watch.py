@@ -24,10 +24,10 @@ async def test_a_stream_has_a_start_position_and_events(any_api: Api) -> None:
         assert opened.what == "open"
         assert opened.id == opened.data["after"] == opened.data["applied"]
         granted = await any_api.acquire("orders", ann)
-        told = await stream.next()
-        assert (told.what, told.id) == ("granted", int(granted.headers["Coterie-Index"]))
-        assert told.data == {
-            "index": told.id,
+        received = await stream.next()
+        assert (received.what, received.id) == ("granted", int(granted.headers["Coterie-Index"]))
+        assert received.data == {
+            "index": received.id,
             "seq": 0,
             "what": "granted",
             "path": "/locks/orders",
@@ -115,8 +115,8 @@ async def test_a_stream_waits_until_the_node_reaches_its_position(api: Api) -> N
         assert (await stream.next()).id == after
         for name in "abc":
             await api.acquire(name, ann)
-        told = await stream.next()
-        assert (told.id, told.data["name"]) == (after + 1, "c")
+        received = await stream.next()
+        assert (received.id, received.data["name"]) == (after + 1, "c")
 
 
 async def test_heartbeats_have_the_position(make_api: MakeApi) -> None:
@@ -137,7 +137,7 @@ async def test_a_node_without_a_leader_ends_its_streams(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other nodes may have events. Streams with stale reads continue."""
-    monkeypatch.setattr(exchange, "CUT_OFF_MS", 1_000)
+    monkeypatch.setattr(exchange, "NO_LEADER_MS", 1_000)
     api: Api = await make_api(heartbeat_ms=10)
     async with Stream(api) as stream, Stream(api, "?consistency=stale") as stale:
         assert (await stream.next()).what == "open"
@@ -193,7 +193,7 @@ async def test_slow_watchers_are_disconnected(make_api: MakeApi) -> None:
             calls = [{"call": f"POST /v1/locks/{name}/acquire", "session": ann} for name in names]
             await api.post("/v1/batch", {"commands": calls})
             await api.delete(f"/v1/sessions/{ann}")
-            return bool(hub.cut == 1)
+            return bool(hub.too_slow == 1)
 
         await until(is_cut)
         assert len(hub) == 0

@@ -178,9 +178,9 @@ def _parse(line: bytes) -> BeanstalkdRequest | _PutLine:
 def _read_numbers(rest: bytes, limits: Iterable[int]) -> tuple[list[int], bytes]:
     """Read one number for each limit; return them, and the rest of the line."""
     numbers = []
-    for most in limits:
+    for maximum in limits:
         match = _NUMBER.match(rest)
-        if match is None or (number := int(match[1])) > most:
+        if match is None or (number := int(match[1])) > maximum:
             raise _BadFormat
         numbers.append(number)
         rest = rest[match.end() :]

@@ -99,7 +99,7 @@ class TubesInUse:
                 changed, self._changed = tuple(self._changed), {}
                 self._updates += 1
                 for first in range(0, len(changed), limits.TUBES_PER_KEEP_MAX):
-                    await self._update_some(changed[first : first + limits.TUBES_PER_KEEP_MAX])
+                    await self._update_batch(changed[first : first + limits.TUBES_PER_KEEP_MAX])
                 self._resolve(self._updates)
         except CoterieError:
             # The next change starts a new update.
@@ -109,7 +109,7 @@ class TubesInUse:
             self._updating = None
             self._resolve(self._updates + 1)
 
-    async def _update_some(self, changed: tuple[str, ...]) -> None:
+    async def _update_batch(self, changed: tuple[str, ...]) -> None:
         keep = tuple(name for name in changed if self.contains(name) and name not in self._kept)
         drop = tuple(name for name in changed if not self.contains(name) and name in self._kept)
         if not keep and not drop:

@@ -388,7 +388,7 @@ class PostgresConnection:
         else:
             self._send(wire.row_description(prepared.columns, formats))
 
-    async def _execute(self, name: str, most: int) -> None:
+    async def _execute(self, name: str, rows_max: int) -> None:
         portal = self._portal(name)
         prepared = portal.prepared
         if prepared.statement is None:
@@ -401,14 +401,14 @@ class PostgresConnection:
                 return
             portal.rows = list(result.rows)
         assert prepared.columns is not None
-        end = len(portal.rows) if most == 0 else min(len(portal.rows), portal.sent + most)
-        some = portal.rows[portal.sent : end]
-        self._send(*(_row(row, prepared.columns, portal.formats) for row in some))
+        end = len(portal.rows) if rows_max == 0 else min(len(portal.rows), portal.sent + rows_max)
+        page = portal.rows[portal.sent : end]
+        self._send(*(_row(row, prepared.columns, portal.formats) for row in page))
         portal.sent = end
-        if most and len(some) == most:
+        if rows_max and len(page) == rows_max:
             self._send(wire.PORTAL_SUSPENDED)
         else:
-            self._send(wire.complete(_tag_of(prepared.statement, len(some))))
+            self._send(wire.complete(_tag_of(prepared.statement, len(page))))
 
     # Statements.
 

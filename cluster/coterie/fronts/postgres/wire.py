@@ -75,9 +75,9 @@ class MessageReader:
         if len(self._buffer) < head + 4:
             return None
         (length,) = _INT4.unpack_from(self._buffer, head)
-        most = MESSAGE_BYTES_MAX if self._is_started else STARTUP_BYTES_MAX
-        if not 4 <= length <= most:
-            raise Malformed(f"invalid message length: {length}; expected 4 to {most} bytes")
+        maximum = MESSAGE_BYTES_MAX if self._is_started else STARTUP_BYTES_MAX
+        if not 4 <= length <= maximum:
+            raise Malformed(f"invalid message length: {length}; expected 4 to {maximum} bytes")
         if len(self._buffer) < head + length:
             return None
         kind = bytes(self._buffer[:head])
@@ -202,9 +202,9 @@ def read_named(body: bytes) -> tuple[str, str]:
 def read_execute(body: bytes) -> tuple[str, int]:
     """Read an Execute message: a portal, and the maximum number of rows (0: all)."""
     reader = FieldReader(body)
-    portal, most = reader.text(), reader.int4()
+    portal, maximum = reader.text(), reader.int4()
     reader.end()
-    return portal, max(0, most)
+    return portal, max(0, maximum)
 
 
 def read_startup(body: bytes) -> tuple[int, dict[str, str]]:

@@ -104,9 +104,11 @@ class SessionKeeper:
             CoterieError: no response.
         """
         sessions = tuple(self._open)
-        most = limits.SESSIONS_PER_KEEPALIVE_MAX
-        for first in range(0, len(sessions), most):
-            outcome = await self._client.execute(KeepAliveMany(sessions[first : first + most]))
+        batch_size = limits.SESSIONS_PER_KEEPALIVE_MAX
+        for first in range(0, len(sessions), batch_size):
+            outcome = await self._client.execute(
+                KeepAliveMany(sessions[first : first + batch_size])
+            )
             if isinstance(outcome, SessionsRenewed):
                 for session in outcome.expired:
                     self.lost(session)

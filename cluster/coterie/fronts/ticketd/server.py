@@ -247,8 +247,8 @@ class TicketdFront(Front):
             outcome = await self._client.execute(UnlockResource(session, resource))
         else:
             machine = await self._client.read()
-            is_there = machine.sessions.get(session) is not None
-            outcome = ResourceNotFound(resource) if is_there else SessionNotFound(session)
+            exists = machine.sessions.get(session) is not None
+            outcome = ResourceNotFound(resource) if exists else SessionNotFound(session)
         if isinstance(outcome, (SessionNotFound, SessionExpired)):
             raise _not_found(f"session not found: {session}")
         if isinstance(outcome, ResourceNotFound):

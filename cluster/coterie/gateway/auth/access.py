@@ -63,7 +63,7 @@ def check(
         request = replace(request, query={**request.query, "prefixes": prefixes})
     else:
         needs = _needs_to_read(machine, route, request)
-    _demand(principal, needs)
+    _require(principal, needs)
     return request, needs
 
 
@@ -87,9 +87,9 @@ class FrontGuard:
                 self._principal = FrontPrincipal("fronts", rights)
             principal = self._principal
             if command is not None:
-                _demand(principal, _needs_of_all(machine, command, principal))
+                _require(principal, _needs_of_all(machine, command, principal))
             elif kind:
-                _demand(principal, [Need("read", kind, name)])
+                _require(principal, [Need("read", kind, name)])
         except Problem as problem:
             raise Refused(
                 problem.detail,
@@ -108,7 +108,7 @@ def forbidden(principal: Principal, need: Need) -> Problem:
     )
 
 
-def _demand(principal: Principal, needs: Iterable[Need]) -> None:
+def _require(principal: Principal, needs: Iterable[Need]) -> None:
     for need in needs:
         if not principal.may(*need):
             raise forbidden(principal, need)

@@ -37,7 +37,7 @@ KNOWN_MAX: Final = 10_000
 ROOT_ID: Final = "root"
 _ROOT_LABEL: Final = b"coterie root token, version 1"
 _MARK: Final = re.compile("-[0-9a-f]{12}$")
-_OWN_KEY_LENGTH_MAX: Final = 240
+_SCOPED_KEY_LENGTH_MAX: Final = 240
 """Longer keys are stored as a digest, so that there is room for the mark."""
 
 _CHALLENGE: Final = {"WWW-Authenticate": 'Bearer realm="coterie"'}
@@ -101,11 +101,11 @@ class Principal:
         """Return whether this principal may act for a session."""
         return session.endswith(self.mark) or self.may("admin", "sessions", "")
 
-    def own_key(self, key: str) -> str:
+    def scoped_key(self, key: str) -> str:
         """Return an Idempotency-Key as it is stored: every principal has its own keys."""
         if not self.mark:
             return key
-        if len(key) > _OWN_KEY_LENGTH_MAX:
+        if len(key) > _SCOPED_KEY_LENGTH_MAX:
             # The first character can have a meaning; see `machine/kernel/outcomes.py`.
             key = key[0] + hashlib.sha256(key.encode()).hexdigest()
         return f"{key} {self.mark[1:]}"

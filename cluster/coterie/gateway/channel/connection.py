@@ -27,7 +27,7 @@ from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
-from coterie.gateway.exchange import CLIENT_GONE_STATUS, Exchange
+from coterie.gateway.exchange import ABANDONED_STATUS, Exchange
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Route, Stream, Target
@@ -215,7 +215,7 @@ class Channel:
             if id in operations:
                 operations[id].cancel()
                 self._cancelled += 1
-                self.respond(id, Response(CLIENT_GONE_STATUS), self._context.node.applied_index)
+                self.respond(id, Response(ABANDONED_STATUS), self._context.node.applied_index)
             return
         if id in operations:
             reason = f"id {id} is in use; give each operation its own id"

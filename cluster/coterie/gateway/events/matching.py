@@ -28,8 +28,8 @@ END: Final = "\n"
 
 def keys_of(event: Event) -> tuple[str, ...]:
     """Return the keys of an event: the path of its object, and of the part of the object, if any."""
-    thing, path = path_of(event.kind, event.name), event.path
-    return (path + END,) if path == thing else (thing + END, path + END)
+    object_path, path = path_of(event.kind, event.name), event.path
+    return (path + END,) if path == object_path else (object_path + END, path + END)
 
 
 class Filter(NamedTuple):
@@ -80,7 +80,9 @@ class EntryEvents:
         if not wanted.prefixes:
             return range(len(events))
         if self._by_key is None:
-            self._by_key = sorted((key, seq) for seq, own in enumerate(keys) for key in own)
+            self._by_key = sorted(
+                (key, seq) for seq, event_keys in enumerate(keys) for key in event_keys
+            )
         by_key = self._by_key
         found: set[int] = set()
         for prefix in wanted.prefixes:
@@ -120,14 +122,14 @@ class EntryEvents:
 class SubscriberIndex(Generic[W]):
     """Watchers in order of arrival, indexed by their filters."""
 
-    __slots__ = ("_all", "_by_prefix", "_by_session", "_lengths", "_of_everything")
+    __slots__ = ("_all", "_by_prefix", "_by_session", "_lengths", "_unfiltered")
 
     def __init__(self) -> None:
         self._all: dict[W, Filter] = {}
         self._by_session: dict[str, dict[W, None]] = {}
         # Watchers without a session in their filter.
         self._by_prefix: dict[str, dict[W, None]] = {}
-        self._of_everything: dict[W, None] = {}
+        self._unfiltered: dict[W, None] = {}
         self._lengths: Counter[int] = Counter()
 
     def __len__(self) -> int:
@@ -142,7 +144,7 @@ class SubscriberIndex(Generic[W]):
         if wanted.session is not None:
             self._by_session.setdefault(wanted.session, {})[one] = None
         elif not wanted.prefixes:
-            self._of_everything[one] = None
+            self._unfiltered[one] = None
         else:
             for prefix in set(wanted.prefixes):
                 self._by_prefix.setdefault(prefix, {})[one] = None
@@ -156,7 +158,7 @@ class SubscriberIndex(Generic[W]):
         if wanted.session is not None:
             _take(self._by_session, wanted.session, one)
         elif not wanted.prefixes:
-            del self._of_everything[one]
+            del self._unfiltered[one]
         else:
             for prefix in set(wanted.prefixes):
                 _take(self._by_prefix, prefix, one)
@@ -164,10 +166,10 @@ class SubscriberIndex(Generic[W]):
                 if not self._lengths[len(prefix)]:
                     del self._lengths[len(prefix)]
 
-    def concerned(self, entry: EntryEvents) -> Iterator[W]:
+    def interested(self, entry: EntryEvents) -> Iterator[W]:
         """Iterate over the watchers of an entry. Some may be repeated."""
         if entry.events:
-            yield from self._of_everything
+            yield from self._unfiltered
         seen: set[str] = set()
         for event, keys in zip(entry.events, entry.keys, strict=True):
             if event.session is not None:

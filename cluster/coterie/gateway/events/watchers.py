@@ -30,7 +30,7 @@ ENTRIES_KEPT: Final = 8
 EVENTS_KEPT_MAX: Final = 20_000
 """Limits of the cache of new entries, which many watchers read at about the same time."""
 
-CUT_OFF_MS: Final = 3_000
+NO_LEADER_MS: Final = 3_000
 """End streams if this node has not known a leader for this time: another node may have one."""
 
 CHUNK_EVENTS_MAX: Final = 2_000
@@ -75,7 +75,7 @@ class Watcher:
         hub = self._hub
         history = hub.history
         parts: list[bytes] = []
-        size = looked_at = 0
+        size = examined = 0
         while not self.is_current:
             if self.cursor >= hub.seen:
                 self.is_current = self.cursor == hub.seen
@@ -85,10 +85,10 @@ class Watcher:
             for index, events in history.after(self.cursor):
                 if index > hub.seen:
                     break
-                if size >= CHUNK_BYTES_MAX or looked_at >= CHUNK_EVENTS_MAX:
+                if size >= CHUNK_BYTES_MAX or examined >= CHUNK_EVENTS_MAX:
                     # There are more events, so the result must not be empty.
                     return b"".join(parts) or b":\n\n"
-                looked_at += len(events)
+                examined += len(events)
                 for part in hub.entry(index, events).messages(self.filter):
                     parts.append(part)
                     size += len(part)
@@ -128,7 +128,7 @@ class Hub:
         self.seen = node.machine.index
         self.is_closing = False
         self.refused = 0
-        self.cut = 0
+        self.too_slow = 0
 
     def __len__(self) -> int:
         return len(self._watchers)
@@ -155,7 +155,7 @@ class Hub:
                 "overloaded",
                 f"this node has {self._watchers_max} watchers; try another one, or again in a moment",
             )
-        self._look()
+        self._dispatch()
         watcher = Watcher(self, wanted, self.seen if after is None else after)
         self._watchers.enter(watcher, wanted)
         return watcher
@@ -199,9 +199,9 @@ class Hub:
     def _notify(self) -> None:
         self._timer = None
         self._notified_at = self._loop.time()
-        self._look()
+        self._dispatch()
 
-    def _look(self) -> None:
+    def _dispatch(self) -> None:
         """Examine new entries, and wake the watchers with matching events."""
         machine, before = self._node.machine, self.seen
         if machine.index <= before:
@@ -209,12 +209,12 @@ class Hub:
         self.seen = machine.index
         if not self._watchers:
             return
-        concerned: dict[Watcher, None] = {}
+        woken: dict[Watcher, None] = {}
         if before + 1 < machine.history.first:
-            concerned.update(dict.fromkeys(self._watchers))
+            woken.update(dict.fromkeys(self._watchers))
         else:
-            concerned.update(dict.fromkeys(self._concerned(machine.history, before)))
-        for watcher in concerned:
+            woken.update(dict.fromkeys(self._interested(machine.history, before)))
+        for watcher in woken:
             if watcher.is_current:
                 watcher.is_current, watcher.cursor = False, before
             watcher.woken.set()
@@ -223,14 +223,14 @@ class Hub:
             if not watcher.is_current and watcher.cursor <= self.seen:
                 watcher.woken.set()
 
-    def _concerned(self, history: EventLog, before: int) -> Iterator[Watcher]:
+    def _interested(self, history: EventLog, before: int) -> Iterator[Watcher]:
         left = MATCHED_MAX
         for index, events in history.after(before):
             left -= len(events)
             if left < 0:
                 yield from self._watchers
                 return
-            yield from self._watchers.concerned(self.entry(index, events))
+            yield from self._watchers.interested(self.entry(index, events))
 
     def _wake_all(self) -> None:
         for watcher in self._watchers:
@@ -239,4 +239,4 @@ class Hub:
 
 GOODBYE: Final = message("bye", {"why": "this node is leaving"}, None, retry_ms=RETRY_MS)
 NEW_RIGHTS: Final = message("bye", {"why": "your rights have changed"}, None, retry_ms=RETRY_MS)
-CUT_OFF: Final = message("bye", {"why": "this node has no leader"}, None, retry_ms=RETRY_MS)
+NO_LEADER: Final = message("bye", {"why": "this node has no leader"}, None, retry_ms=RETRY_MS)

@@ -121,17 +121,17 @@ def _add_examples(operation: dict[str, Any], route: Route, examples: list[Record
     """Add the standard OpenAPI examples, and complete ones for the HTML page."""
     for request, response in examples:
         # An invalid body is not an example of the schema.
-        is_good = request.body is not None and request.status != HTTPStatus.BAD_REQUEST
-        if is_good and "requestBody" in operation:
+        is_valid = request.body is not None and request.status != HTTPStatus.BAD_REQUEST
+        if is_valid and "requestBody" in operation:
             content = operation["requestBody"]["content"][replies.JSON]
             content.setdefault("examples", {})[request.title] = {"value": request.body}
         content = operation["responses"][str(request.status)].get("content", {})
         for kind in (replies.JSON, replies.PROBLEM_JSON, _EVENTS):
             if response is not None and kind in content:
                 content[kind].setdefault("examples", {})[request.title] = {"value": response}
-    good = [request for request, _ in examples if request.status < HTTPStatus.BAD_REQUEST]
-    for parameter in operation.get("parameters", ()) if good else ():
-        value = _parameter_of(route, good[0], parameter)
+    successful = [request for request, _ in examples if request.status < HTTPStatus.BAD_REQUEST]
+    for parameter in operation.get("parameters", ()) if successful else ():
+        value = _parameter_of(route, successful[0], parameter)
         if value is not None:
             parameter["example"] = value
     operation["x-examples"] = [
@@ -150,8 +150,8 @@ def _add_examples(operation: dict[str, Any], route: Route, examples: list[Record
 def _parameter_of(route: Route, request: ExampleRequest, parameter: Mapping[str, Any]) -> object:
     path, _, query = request.target.partition("?")
     if parameter["in"] == "path":
-        place = route.path.split("/").index(f"{{{parameter['name']}}}")
-        return unquote(path.split("/")[place])
+        position = route.path.split("/").index(f"{{{parameter['name']}}}")
+        return unquote(path.split("/")[position])
     if parameter["in"] == "query":
         values = parse_qs(query).get(parameter["name"])
         if values is not None:
@@ -262,7 +262,7 @@ def _problem_name(code: str) -> str:
 
 def _headers(route: Route) -> dict[str, Any]:
     headers = {"Coterie-Cluster": _CLUSTER, "Coterie-Index": _INDEX}
-    if isinstance(route, Write) and _gives_token(route.answer):
+    if isinstance(route, Write) and _has_token(route.answer):
         headers["Coterie-Token"] = _header("the fencing token given")
     if isinstance(route, Write) and 201 in (route.status, *route.also):
         headers["Location"] = _header("path of the new object", "string", format="uri-reference")
@@ -281,7 +281,7 @@ def _header(meaning: str, kind: str = "integer", **schema: str) -> dict[str, Any
     return {"description": meaning, "schema": {"type": kind, **schema}}
 
 
-def _gives_token(answer: type[msgspec.Struct] | None) -> bool:
+def _has_token(answer: type[msgspec.Struct] | None) -> bool:
     fields = () if answer is None else msgspec.structs.fields(answer)
     return any(item.name == "token" and item.type is not str for item in fields)
 

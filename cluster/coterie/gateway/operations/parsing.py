@@ -470,8 +470,8 @@ def _essence(content_type: str) -> str:
 
 
 def _plain(text: str) -> str:
-    for ours, theirs in (("Expected", "expected"), ("Invalid enum", "invalid"), ("`", "")):
-        text = text.replace(ours, theirs)
+    for old, new in (("Expected", "expected"), ("Invalid enum", "invalid"), ("`", "")):
+        text = text.replace(old, new)
     return text
 
 

@@ -80,8 +80,8 @@ def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
     fifos = context.machine.fifos
     found = fifos.turn(fifo, ticket, context.now_ms)
     if found is None:
-        is_there = fifos.view(fifo, context.now_ms) is not None
-        raise problem_of(TurnNotFound(fifo, ticket) if is_there else FifoNotFound(fifo))
+        exists = fifos.view(fifo, context.now_ms) is not None
+        raise problem_of(TurnNotFound(fifo, ticket) if exists else FifoNotFound(fifo))
     return found
 
 

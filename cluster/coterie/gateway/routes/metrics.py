@@ -177,7 +177,7 @@ def gateway_metrics(
     yield _counter(
         "coterie_http_watchers_cut",
         "Streams of events ended because their clients read too slowly.",
-        hub.cut,
+        hub.too_slow,
     )
 
 
