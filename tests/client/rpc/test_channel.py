@@ -12,16 +12,16 @@ import pytest
 from coterie.api.channel import OPERATIONS_MAX
 from coterie.client.aio import Client
 from coterie.client.leases import lease
-from coterie.client.leases import session as base_session
 from coterie.client.rpc import channel, retry
-from coterie.client.rpc.retry import Policy, Request
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, LockLost, Refused
 from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
-from tests.client.test_networks import PATIENT
+from tests.client.rpc.test_networks import LONG_TIMEOUTS
 from tests.polling import until
 
 HOUR_MS = 3_600_000
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.both_loops
 def no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     """No renewal and no timeout can do the work of a push."""
     monkeypatch.setattr(lease, "RENEWAL_INTERVAL_MS_MAX", HOUR_MS)
-    monkeypatch.setattr(retry, "OVERDUE_MS_LEAST", HOUR_MS)
+    monkeypatch.setattr(retry, "OVERDUE_MS_MIN", HOUR_MS)
     monkeypatch.setattr(channel, "IDLE_S", 3_600)
 
 
@@ -59,7 +59,7 @@ def address(gateway: Gateway) -> str:
     return "{}:{}".format(*gateway.addresses[0])
 
 
-def client_of(*endpoints: str, policy: Policy = PATIENT, **options: Any) -> Client:
+def client_of(*endpoints: str, policy: Policy = LONG_TIMEOUTS, **options: Any) -> Client:
     return Client(endpoints, policy=policy, timeout_ms=HOUR_MS, **options)
 
 
@@ -144,7 +144,7 @@ async def test_a_session_is_renewed_when_the_node_warns(node: LocalNode, client:
 async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
     node: LocalNode, proxy: Proxy, client: Client, other: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(base_session, "RESPONSE_LAG_S", 0)
+    monkeypatch.setattr("coterie.client.leases.session.RESPONSE_LAG_S", 0)
     monkeypatch.setattr(channel, "OPERATIONS_MAX", 1)
     monkeypatch.setattr(channel, "CONFIRMATION_S", -1)
     async with client.session(ttl="1h") as session, other.session(ttl="1h") as holder:
@@ -223,7 +223,7 @@ async def test_http_is_used_behind_a_proxy_without_websockets(
         putting = asyncio.create_task(client.tube("mail").put("x"))
         if refusal is None:
             await until(lambda: handshakes)
-            [[opening]] = client._transport()._channels.values()
+            [[opening]] = client._connection._transport()._channels.values()
             opening._time_out()
         await putting
         await client.cluster()

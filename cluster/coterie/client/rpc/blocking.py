@@ -1,7 +1,7 @@
 """Send single requests without an event loop, through `http.client`.
 
 This is for short programs such as the command line: importing aiohttp would take longer than the rest.
-`core.py` decides which node to ask, as for the asyncio client.
+`retry.py` decides which node to ask, as for the asyncio client.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from typing import cast
 from urllib.parse import urlsplit
 
 from coterie.api.schema.durations import roughly
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
-    ANSWER_BYTES_MAX,
-    Broken,
+    RESPONSE_BYTES_MAX,
+    AttemptFailed,
     Call,
     Done,
     Endpoints,
     Failed,
     Policy,
     RawResponse,
-    Request,
-    Response,
     Send,
     short_polls,
 )
@@ -63,6 +63,10 @@ class BlockingClient:
         self._policy = Policy() if policy is None else policy
         self._tls = tls
 
+    def send(self, request: ApiRequest[R]) -> R:
+        """Send the request of an operation as `call` does, and return its decoded response."""
+        return request.decode(self.call(request))
+
     def call(self, request: Request) -> Response:
         """Send a request, and repeat it after failures if that is safe.
 
@@ -71,21 +75,21 @@ class BlockingClient:
         """
         if not request.wait_ms:
             return self._call(request, self._timeout_ms)
-        asking = short_polls(request, now_ms)
-        poll = next(asking)
+        polls = short_polls(request, now_ms)
+        poll = next(polls)
         while True:
             try:
-                answer = self._call(poll, self._timeout_ms)
+                response = self._call(poll, self._timeout_ms)
             except Refused as error:
-                poll = asking.throw(error)
+                poll = polls.throw(error)
                 continue
             try:
-                poll = asking.send(answer)
+                poll = polls.send(response)
             except StopIteration as end:
                 return cast("Response", end.value)
 
     def _call(self, request: Request, timeout_ms: int) -> Response:
-        """Send a request to the known cluster, as `BaseClient.call` does."""
+        """Send a request to the known cluster, as `Connection.call` does."""
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:
@@ -100,7 +104,7 @@ class BlockingClient:
 
     def _compare_endpoints(self) -> None:
         probes = self._endpoints.probes(now_ms())
-        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         for probe in probes:
             threading.Thread(target=self._attempt, args=(probe, ended), daemon=True).start()
         results: dict[str, object] = {probe.endpoint: None for probe in probes}
@@ -118,12 +122,12 @@ class BlockingClient:
         ):
             # Skip nodes that do not respond, before a request that is sent to one node only.
             with contextlib.suppress(CoterieError):
-                self._call(Request("GET", "/livez"), self._policy.connect_ms)
+                self._call(operations.get_liveness(), self._policy.connect_ms)
         self._endpoints.cluster.check(request, replacements)
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
-        ended: SimpleQueue[tuple[Send, RawResponse | Broken]] = SimpleQueue()
+        ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         step = call.begin(now_ms())
         while not isinstance(step, Done | Failed):
             if isinstance(step, Send):
@@ -137,25 +141,27 @@ class BlockingClient:
                     raise Timeout("no response in time; check the name service") from None
                 step = call.resumed(now_ms())
                 continue
-            if isinstance(outcome, Broken):
-                step = call.broke(sent, outcome.how, outcome.why, now_ms())
+            if isinstance(outcome, AttemptFailed):
+                step = call.failed(sent, outcome.how, outcome.why, now_ms())
             else:
                 step = call.answered(sent, *outcome, now_ms())
         if isinstance(step, Failed):
             raise step.error
-        return step.answer
+        return step.response
 
-    def _attempt(self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | Broken]]) -> None:
+    def _attempt(
+        self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]]
+    ) -> None:
         try:
             ended.put((step, self._exchange(step)))
-        except Broken as broken:
+        except AttemptFailed as broken:
             ended.put((step, broken))
 
     def _exchange(self, step: Send) -> RawResponse:
         """Send one HTTP request on a new connection, and read the response.
 
         Raises:
-            Broken: the response is missing or incomplete.
+            AttemptFailed: the response is missing or incomplete.
         """
         until_ms = now_ms() + step.timeout_ms
         url = urlsplit(step.endpoint)
@@ -169,15 +175,19 @@ class BlockingClient:
             body = b""
             while part := response.read1(65_536):
                 body += part
-                if len(body) > ANSWER_BYTES_MAX:
-                    raise Broken("lost", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+                if len(body) > RESPONSE_BYTES_MAX:
+                    raise AttemptFailed(
+                        "lost", f"the response is larger than {RESPONSE_BYTES_MAX} bytes"
+                    )
                 connected.settimeout(_left_s(until_ms))
             if response.length:
-                raise Broken("lost", "the connection was closed in the middle of the response")
+                raise AttemptFailed(
+                    "lost", "the connection was closed in the middle of the response"
+                )
         except TimeoutError as error:
-            raise Broken("late", f"no response within {roughly(step.timeout_ms)}") from error
+            raise AttemptFailed("late", f"no response within {roughly(step.timeout_ms)}") from error
         except (OSError, http.client.HTTPException, ValueError) as error:
-            raise Broken("lost", _reason(error)) from error
+            raise AttemptFailed("lost", _reason(error)) from error
         finally:
             connection.close()
         return response.status, cast("Mapping[str, str]", response.headers), body
@@ -188,9 +198,9 @@ class BlockingClient:
         try:
             made = socket.create_connection((host, port), step.connect_ms / 1_000)
         except TimeoutError as error:
-            raise Broken("unsent", f"no connection within {step.connect_ms} ms") from error
+            raise AttemptFailed("unsent", f"no connection within {step.connect_ms} ms") from error
         except OSError as error:
-            raise Broken("unsent", _reason(error)) from error
+            raise AttemptFailed("unsent", _reason(error)) from error
         # The header and the body are sent separately.
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         made.settimeout(_left_s(until_ms))
@@ -201,7 +211,7 @@ class BlockingClient:
             return context.wrap_socket(made, server_hostname=host)
         except OSError as error:
             made.close()
-            raise Broken("unsent", _reason(error)) from error
+            raise AttemptFailed("unsent", _reason(error)) from error
 
 
 def _left_s(until_ms: int) -> float:
@@ -209,7 +219,7 @@ def _left_s(until_ms: int) -> float:
 
 
 def _reason(error: Exception) -> str:
-    """Return the reason for an error, in the same words as `base_client.py`."""
+    """Return the reason for an error, in the same words as `transport.py`."""
     if isinstance(error, http.client.RemoteDisconnected):
         return "Server disconnected"
     if isinstance(error, http.client.BadStatusLine):

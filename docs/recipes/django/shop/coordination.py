@@ -7,8 +7,7 @@ from django.conf import settings
 from django.db import IntegrityError
 from django.http import JsonResponse
 
-from coterie import CoterieError, SyncClient
-from coterie.client.refusals import LockHeld
+from coterie import CoterieError, LockHeld, SyncClient
 
 # Created on import, possibly before the server forks its workers. The client connects at its first
 # use, and again in a forked process. Any number of threads can use it.
@@ -17,11 +16,11 @@ client = SyncClient(settings.COTERIE_ENDPOINTS)
 
 @contextmanager
 def locked(name: str, *, wait: str | None = None, ttl: str = "10s") -> Iterator:
-    """Hold a lock of the whole fleet. The lock has `token` and `demand()`.
+    """Hold a lock of the whole fleet. The lock has `token` and `ensure_held()`.
 
     Raises:
         LockHeld: the lock was not acquired within `wait`; the exception names the holder.
-        LockLost: the lock was lost; raised by `token`, by `demand()`, and at the end of the block.
+        LockLost: the lock was lost; raised by `token`, by `ensure_held()`, and at the end of the block.
         CoterieError: the cluster is unreachable.
     """
     wait = settings.LOCK_WAIT if wait is None else wait

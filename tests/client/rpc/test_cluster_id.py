@@ -11,11 +11,11 @@ import pytest
 
 from coterie.api.sessions import OpenSession
 from coterie.client.aio import Client
-from coterie.client.jobs import Worker
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event, Resync
-from coterie.client.rpc.retry import Call, Endpoints, Failed, Policy, Request, Send
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Call, Endpoints, Failed, Policy, Send
 from coterie.errors import Definite, Indefinite, LockLost, Overloaded, WrongCluster
 from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode
@@ -24,7 +24,7 @@ from tests.client.adapter import either_client
 from tests.polling import until
 
 PUT = Request("POST", "/v1/tubes/mail/jobs", {"body": "hello"}, key="put")
-SHELLS = pytest.mark.parametrize("shell", ["asyncio", "sync"])
+SHELLS = pytest.mark.parametrize("variant", ["asyncio", "sync"])
 
 
 class Address:
@@ -70,9 +70,11 @@ async def ab(
 
 
 @SHELLS
-async def test_endpoints_that_disagree_are_refused(ab: tuple[Address, Address], shell: str) -> None:
+async def test_endpoints_that_disagree_are_refused(
+    ab: tuple[Address, Address], variant: str
+) -> None:
     a, b = ab
-    async with either_client(shell, f"{a.url},{b.url}") as client:
+    async with either_client(variant, f"{a.url},{b.url}") as client:
         await client.cluster()
         for _ in range(2):
             with pytest.raises(WrongCluster, match=f"one at {a.url}; two at {b.url}"):
@@ -114,11 +116,11 @@ async def test_an_endpoint_that_starts_later_is_noticed(ab: tuple[Address, Addre
 
 @SHELLS
 async def test_after_a_restore_everything_is_lost_and_new_calls_work(
-    ab: tuple[Address, Address], shell: str
+    ab: tuple[Address, Address], variant: str
 ) -> None:
     a, b = ab
     await b.stop()
-    async with either_client(shell, f"{a.url},{b.url}") as client:
+    async with either_client(variant, f"{a.url},{b.url}") as client:
         sent_before_loss: list[int] = []
 
         def on_state(_state: str) -> None:
@@ -212,7 +214,7 @@ async def test_a_watch_reports_the_restore_and_continues(ab: tuple[Address, Addr
 async def test_a_worker_continues_in_the_new_cluster(ab: tuple[Address, Address]) -> None:
     a, _ = ab
     async with Client(a.url) as client, Client(a.url) as producer:
-        worker = Worker(client, "mail", handle=lambda job: bodies.append(job.body))
+        worker = client.worker("mail", handle=lambda job: bodies.append(job.body))
         bodies: list[str] = []
         working = asyncio.create_task(worker.run(signals=False))
         await until(lambda: a.node.parked)
