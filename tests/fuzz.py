@@ -107,7 +107,7 @@ def http(data: bytes) -> None:
     """Send data to a gateway. It fails neither with a response nor with an entry in its log."""
 
     async def send() -> None:
-        pipe = Pipe(protocol := QuickGateway(LocalNode())._make_server().accept())
+        pipe = Pipe(protocol := QuickGateway(LocalNode()).accept())
         protocol.data_received(data)
         await turns()
         pipe.close()

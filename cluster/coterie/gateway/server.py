@@ -215,8 +215,9 @@ class Gateway:
         self._context.passes = Passes(keys)
 
     def accept(self) -> asyncio.Protocol:
-        """Return the protocol of a new connection. The server must have been started."""
-        assert self._server is not None
+        """Return the protocol of a new connection, also if the server does not listen."""
+        if self._server is None:
+            self._server = self._make_server()
         return self._server.accept()
 
     def drain(self) -> None:

@@ -164,7 +164,7 @@ class Server(Process):
         """Return the protocol of a new connection."""
         if self._accept is None:
             gateway = QuickGateway(_CheckedNode(self._host, self), clock=self.time)
-            self._accept = gateway._make_server().accept
+            self._accept = gateway.accept
         return self._accept()
 
     def _resume(self) -> None:
