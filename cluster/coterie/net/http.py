@@ -240,7 +240,7 @@ class Connection(web.RequestHandler):
         super().__init__(
             manager,
             loop=loop,
-            access_log=None,
+            access_log=None,  # type: ignore[arg-type]  # as aiohttp documents it
             auto_decompress=False,
             max_line_size=settings.head_bytes_max,
             max_field_size=settings.head_bytes_max,
