@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.schema.operations import BODY_BYTES_MAX
@@ -850,6 +851,22 @@ async def test_a_disconnected_client_is_abandoned_at_once(server: Server) -> Non
     await turns()
     protocol.connection_lost(None)
     assert len(server.node.abandoned) == 1
+
+
+@pytest.mark.parametrize("iterations", range(5))
+async def test_the_end_of_an_incomplete_body_is_not_an_error(
+    server: Server, iterations: int
+) -> None:
+    """Whenever the client closes its side."""
+    protocol, pipe = server.connect()
+    with capture_logs() as entries:
+        protocol.data_received(acquire()[:-5])
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        protocol.data_received(b"1")
+        protocol.eof_received()
+        await turns()
+    assert (entries, pipe.written, pipe.is_closing(), server.node.taken) == ([], b"", True, [])
 
 
 async def test_a_head_has_16_kib(pair: Pair) -> None:

@@ -429,6 +429,7 @@ class Connection(web.RequestHandler):
 
         Raises:
             HttpError: it is too long, too slow or invalid.
+            ConnectionError: the client has disconnected.
         """
         settings, content, length = self._server.settings, request.content, request.content_length
         if content.is_eof() or request.method == "CONNECT":
@@ -448,8 +449,10 @@ class Connection(web.RequestHandler):
             if "Expect" in request.headers:
                 self.send(b"HTTP/1.1 100 Continue\r\n\r\n")
             async with asyncio.timeout(settings.body_timeout_s):
-                while part := await content.readany():
-                    body += part
+                while not content.at_eof():
+                    if self._is_ending:
+                        raise ConnectionResetError
+                    body += await content.readany()
                     if len(body) > bytes_max:
                         raise _too_large(bytes_max)
             return bytes(body)
