@@ -40,12 +40,10 @@ class Row:
 TIMERS = (
     "node/driver.py",
     "peers/transport.py",
-    "net/connection.py",
     "net/http.py",
-    "gateway/exchange.py",
+    "gateway/operations/scheduler.py",
     "gateway/events/watchers.py",
     "fronts/shared/node_client.py",
-    "fronts/gohttp/server.py",
     "telemetry/otel.py",
     "client/",
     "cli/",
@@ -54,7 +52,6 @@ TIMERS = (
 )
 WALL_CLOCKS = (
     "host/clock.py",
-    "net/dates.py",
     "telemetry/logs.py",
     "telemetry/otel.py",
     "fronts/sessionqueue.py",
@@ -100,7 +97,7 @@ TABLE = (
     Row(".call_at", TIMERS, "loop.call_at(1, f)"),
     # gateway/replies/ encodes responses.
     Row("aiohttp.web.json_response", (), "from aiohttp import web\nweb.json_response({})"),
-    Row("jwt", ("gateway/auth/jwts.py",), "import jwt"),
+    Row("jwt", ("gateway/auth/jwts.py", "gateway/auth/passes.py"), "import jwt"),
 )
 
 # Modules and functions whose results differ between nodes or runs.

@@ -19,6 +19,9 @@ PROBLEM_CBOR: Final = "application/problem+cbor"
 OUR_FAULT_STATUS_MIN: Final = 500
 TYPE_PREFIX: Final = "urn:coterie:problem:"
 
+CLUSTER_HEADER: Final = "Coterie-Cluster"
+STALE_HEADER: Final = "Coterie-Stale-Ms"
+
 # Problem codes of all operations, and of those that need the cluster.
 COMMON_CODES: Final = ("bad_request", "too_large", "unsupported_media_type", "overloaded")
 ACCESS_CODES: Final = ("access_token_missing", "access_token_invalid", "forbidden")
@@ -26,7 +29,7 @@ CLUSTER_CODES: Final = ("no_leader", "timeout")
 
 
 class Response(msgspec.Struct, frozen=True, gc=False):
-    """A successful response.
+    """A response, independent of the protocol that sends it.
 
     Attributes:
         status: HTTP status.
@@ -94,6 +97,14 @@ class Problem(Exception):
             **self.reason,
         }
 
+    def response(self, is_cbor: bool) -> Response:
+        """Return the response that reports it."""
+        fields = tuple(self.headers.items())
+        if self.kind.retry_after_s is not None:
+            fields += (("Retry-After", str(self.kind.retry_after_s)),)
+        raw = encode(self.document(), is_cbor), PROBLEM_CBOR if is_cbor else PROBLEM_JSON
+        return Response(self.status, raw=raw, fields=fields)
+
 
 class BadRequestReason(msgspec.Struct, frozen=True):
     """`field` is the invalid part of the request."""
@@ -119,7 +130,7 @@ def from_error(error: CoterieError) -> Problem:
 def encode(body: object, wants_cbor: bool) -> bytes:
     """Encode a Struct or a problem document. JSON ends with a line break, for terminals."""
     if not wants_cbor:
-        return _json.encode(body) + b"\n"
+        return encode_json(body) + b"\n"
     return cbor.encode(msgspec.to_builtins(body, builtin_types=(bytes,), enc_hook=_for_cbor))
 
 
@@ -144,5 +155,5 @@ REASONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     "forbidden": ForbiddenReason,
 }
 
-_json: Final = msgspec.json.Encoder(enc_hook=_for_json)
+encode_json: Final = msgspec.json.Encoder(enc_hook=_for_json).encode
 _from_json: Final = msgspec.json.Decoder()
