@@ -10,6 +10,7 @@ the response to the first acquire that was *sent after* the kill.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import time
 from collections.abc import Sequence
@@ -19,6 +20,7 @@ from benchmarks import figures
 from benchmarks.contenders import NODES, Contender
 from benchmarks.dialects import DIALECTS, reason_of
 from benchmarks.exchange import Exchange, request
+from benchmarks.load import repeat
 
 EVERY_S = 0.01
 TIMEOUT_S = 0.5
@@ -90,7 +92,6 @@ class Probe:
     acknowledged: list[Acknowledged] = field(default_factory=list)
     failures: dict[str, int] = field(default_factory=dict)
     _idle: list[Channel] = field(default_factory=list)
-    _attempts: set[asyncio.Task[None]] = field(default_factory=set)
     _runner: asyncio.Task[None] | None = None
     _session: str = ""
 
@@ -100,14 +101,14 @@ class Probe:
         Raises:
             NoAnswer: the node did not open a session.
         """
-        words = DIALECTS[self.dialect]
+        dialect = DIALECTS[self.dialect]
         for _ in range(20):
             try:
                 channel = await self._channel()
-                status, body = await channel.exchange(words.open(SESSION_TTL_MS), 5.0)
+                status, body = await channel.exchange(dialect.open(SESSION_TTL_MS), 5.0)
             except (NoAnswer, OSError):
                 continue
-            session = words.opened(status, body)
+            session = dialect.opened(status, body)
             if session is not None:
                 self._session = session
                 self._idle.append(channel)
@@ -120,9 +121,8 @@ class Probe:
         """Stop, and close the session."""
         if self._runner is not None:
             self._runner.cancel()
-        for attempt in list(self._attempts):
-            attempt.cancel()
-        await asyncio.gather(*self._attempts, return_exceptions=True)
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._runner
         if self._session:
             try:
                 channel = await self._channel()
@@ -134,28 +134,21 @@ class Probe:
             channel.close()
 
     async def _run(self) -> None:
-        loop = asyncio.get_running_loop()
-        due, number = loop.time(), 0
-        while True:
-            attempt = asyncio.create_task(self._attempt(number))
-            self._attempts.add(attempt)
-            attempt.add_done_callback(self._attempts.discard)
-            number += 1
-            due += EVERY_S
-            await asyncio.sleep(max(0.0, due - loop.time()))
+        async with asyncio.TaskGroup() as attempts:
+            await repeat(attempts, 1 / EVERY_S, self._attempt)
 
-    async def _attempt(self, number: int) -> None:
-        words, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
+    async def _attempt(self, number: int, _due_s: float) -> None:
+        dialect, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
         try:
             channel = await self._channel()
             sent = time.monotonic()
-            status, body = await channel.exchange(words.acquire(self._session, name), TIMEOUT_S)
-            grant = words.granted(status, body)
+            status, body = await channel.exchange(dialect.acquire(self._session, name), TIMEOUT_S)
+            grant = dialect.granted(status, body)
             if grant is None:
                 self._failed(reason_of(status, body))
             else:
                 self.acknowledged.append(Acknowledged(sent, time.monotonic()))
-                await channel.exchange(words.release(self._session, name, grant), TIMEOUT_S)
+                await channel.exchange(dialect.release(self._session, name, grant), TIMEOUT_S)
         except (NoAnswer, OSError) as error:
             self._failed(str(error) or type(error).__name__)
         else:
@@ -260,7 +253,7 @@ def hand_over(contender: Contender, number: int) -> Pause:
     return asyncio.run(_hand_over(contender, number, leader, request(method, path, body)))
 
 
-async def _hand_over(contender: Contender, number: int, leader: int, wish: bytes) -> Pause:
+async def _hand_over(contender: Contender, number: int, leader: int, acquire_body: bytes) -> Pause:
     probes = [Probe(contender.name, port) for port in contender.ports]
     loop = asyncio.get_running_loop()
     try:
@@ -270,7 +263,7 @@ async def _hand_over(contender: Contender, number: int, leader: int, wish: bytes
         await asyncio.sleep(BEFORE_S + AFTER_HANDOVER_S)
         asked = time.monotonic()
         try:
-            status, answer = await channel.exchange(wish, 10.0)
+            status, answer = await channel.exchange(acquire_body, 10.0)
             error = "" if status < 300 else reason_of(status, answer)
         except NoAnswer as missing:
             error = str(missing)

@@ -15,7 +15,7 @@ import random
 import signal
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ import click
 
 from benchmarks import figures
 from benchmarks.contenders import Coterie
+from benchmarks.load import repeat
 from coterie.api import limits
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command
@@ -50,7 +51,7 @@ EXPIRY_MS = 15_000
 """Cluster time at which a tenth of the sessions expires."""
 
 TTL_MS = 300_000
-PATIENCE_S = 1_800
+START_TIMEOUT_S = 1_800
 SNAPSHOT_ENTRIES = 3_000
 
 
@@ -227,20 +228,9 @@ class Run:
         await self.snapshot()
 
 
-async def repeat(
-    tasks: asyncio.TaskGroup, per_s: float, send: Callable[[int, float], Coroutine[Any, Any, None]]
-) -> None:
-    """Call `send` at a fixed rate, with a number and the time at which the call was due."""
-    began_s = time.monotonic()
-    for number in itertools.count():
-        due_s = began_s + number / per_s
-        await asyncio.sleep(due_s - time.monotonic())
-        tasks.create_task(send(number, due_s))
-
-
 async def measure(cluster: LargeCluster, sessions: list[str], size: int, renewals: int) -> str:
     """Run all phases under load, and return the results as Markdown."""
-    async with asyncio.timeout(PATIENCE_S), aiohttp.ClientSession() as http:
+    async with asyncio.timeout(START_TIMEOUT_S), aiohttp.ClientSession() as http:
         run = Run(cluster, http)
         for node in range(cluster.nodes):
             await run.until(node, "/readyz", 200)

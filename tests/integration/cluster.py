@@ -4,7 +4,7 @@ Each node keeps its ports while it is down. Connections between nodes can pass t
 then the nodes get the addresses of the proxy in `connect_to`.
 
 The tests of a module share a cluster, because starting one takes longer than most tests. Each test
-begins with `make_whole`.
+begins with `repair`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import re
 import shutil
 import signal
 import time
-import tomllib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -31,16 +30,17 @@ from coterie.client.rpc.retry import Policy
 from coterie.config.values import Address
 from coterie.errors import CoterieError
 from coterie.launcher import processes
-from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, as_toml
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember, agreed_leader
+from jepsen.network import Network
 from jepsen.ports import claimed_ports
 from jepsen.progress import STILL_S, progress, until
+from jepsen.toxiproxy import Link, Server
 from tests.cli.running import clean_environ, finish
-from tests.integration.toxiproxy import Link, Server
 
 # Timeout of a request. Much longer than under load, so that only hanging requests fail.
 CALL_S = 300.0
 # Timeout of a single status request. A node that refuses connections is not running.
-LOOK = Policy(attempt_ms=60_000, connect_ms=60_000, attempts_max=1)
+STATUS_POLICY = Policy(attempt_ms=60_000, connect_ms=60_000, attempts_max=1)
 # Time for a node to stop.
 ENDED_S = 120.0
 NAMES = ("n1", "n2", "n3")
@@ -58,8 +58,8 @@ class Reply:
     """An HTTP response.
 
     Attributes:
-        asked_s: when the request was sent, by `time.monotonic`.
-        told_s: when the response arrived.
+        sent_s: when the request was sent, by `time.monotonic`.
+        responded_s: when the response arrived.
         index: log position of the response.
     """
 
@@ -67,8 +67,8 @@ class Reply:
     status: int
     body: dict[str, Any]
     headers: Mapping[str, str]
-    asked_s: float
-    told_s: float
+    sent_s: float
+    responded_s: float
 
     @property
     def code(self) -> str | None:
@@ -91,11 +91,11 @@ class Line:
         self._node = node
         self._reader = reader
         self._writer = writer
-        self._asked_s = 0.0
+        self._sent_s = 0.0
 
     async def ask(self, method: str, path: str, body: object = None) -> None:
         """Send the request."""
-        self._asked_s = time.monotonic()
+        self._sent_s = time.monotonic()
         data = b"" if body is None else json.dumps(body).encode()
         head = (
             f"{method} {path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Type: application/json\r\n"
@@ -104,7 +104,7 @@ class Line:
         self._writer.write(head.encode() + data)
         await self._writer.drain()
 
-    def hang_up(self) -> None:
+    def abort(self) -> None:
         """Abort the connection."""
         self._writer.transport.abort()
 
@@ -118,8 +118,8 @@ class Line:
             await self._writer.wait_closed()
         first, *lines = head.decode().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines)
-        status, told_s = int(first.split()[1]), time.monotonic()
-        return Reply(self._node, status, json.loads(data), headers, self._asked_s, told_s)
+        status, responded_s = int(first.split()[1]), time.monotonic()
+        return Reply(self._node, status, json.loads(data), headers, self._sent_s, responded_s)
 
 
 class Cluster(LocalCluster):
@@ -131,6 +131,7 @@ class Cluster(LocalCluster):
         ports: reserved ports, two for each node (also for those added later), and one for each link.
 
     Attributes:
+        network: the links between the nodes; None without toxiproxy.
         sources: folders with another version, by the name of the node; used at its next start.
     """
 
@@ -147,22 +148,14 @@ class Cluster(LocalCluster):
             for name in NAMES
         ]
         access = bool(settings.get("access"))
-        super().__init__(folder, members, on_line=self._heard, on_end=self._ended, access=access)
+        super().__init__(folder, members, on_line=self._on_line, on_end=self._ended, access=access)
         self.lines: dict[str, list[str]] = {name: [] for name in NAMES}
-        self.links: dict[tuple[str, str], Link] = {}
         self.crashed: list[str] = []
         self.sources: dict[str, Path] = {}
         self._extra = dict(settings)
         self._ports = ports
-        self._paused: set[str] = set()
         self._http: aiohttp.ClientSession | None = None
-        if server is not None:
-            for source, target in _pairs():
-                self.links[source, target] = server.link(
-                    f"{folder.name} {source}-{target}",
-                    self.members[target].listen,
-                    port=ports.pop(),
-                )
+        self.network = server and Network(server, self.members, ports, prefix=f"{folder.name} ")
 
     async def __aenter__(self) -> Cluster:
         self._http = aiohttp.ClientSession(
@@ -194,20 +187,17 @@ class Cluster(LocalCluster):
         """Write the settings, with the addresses of links if there are any."""
         super().prepare(log_level=log_level)
         for name in self.members:
-            self.configure(name)
-
-    def configure(self, name: str, **settings: object) -> None:
-        """Change settings of a node; they apply from its next start on."""
-        file = self.folder / f"{name}.toml"
-        table = tomllib.loads(file.read_text(encoding="utf-8")) | self._extra | settings
-        for (source, target), link in self.links.items():
-            if source == name and table.get("bootstrap") and self.sources.get(name):
+            self.configure(name, **self._extra)
+            if self.network is None:
+                continue
+            proxies = self.network.connect_to(name)
+            if name in self.sources:
                 # Release 0.2.0 has no connect_to.
-                table["peers"][target] = str(Address(*link.address))
-            elif source == name:
-                proxies = table.setdefault("connect_to", {})
-                proxies.setdefault(str(self.members[target].listen), str(Address(*link.address)))
-        file.write_text(as_toml(table), encoding="utf-8")
+                addresses = {peer: str(member.listen) for peer, member in self.members.items()}
+                peers = {peer: proxies.get(at, at) for peer, at in addresses.items()}
+                self.configure(name, peers=peers)
+            else:
+                self.configure(name, connect_to=proxies)
 
     async def start_new(self, name: str, **settings: object) -> LocalMember:
         """Start a node with an empty data folder. It belongs to no cluster yet."""
@@ -217,7 +207,7 @@ class Cluster(LocalCluster):
         self.members[name], self.lines[name] = member, []
         file = self.folder / f"{name}.toml"
         file.write_text(self._settings(name, "info"), encoding="utf-8")
-        self.configure(name, **settings)
+        self.configure(name, **self._extra | settings)
         await self.start(name)
         return member
 
@@ -239,10 +229,6 @@ class Cluster(LocalCluster):
         async with asyncio.timeout(ENDED_S):
             return await super().ended(name)
 
-    def wipe(self, name: str) -> None:
-        """Delete the data folder of a stopped node."""
-        shutil.rmtree(self.folder / name)
-
     def environ_of(self, name: str) -> dict[str, str]:
         """Return the environment of a node, with the path of its version."""
         environ = super().environ_of(name)
@@ -260,10 +246,11 @@ class Cluster(LocalCluster):
         await self.start(name)
         await self.until_ready(*self.members)
 
-    async def make_whole(self) -> None:
+    async def repair(self) -> None:
         """Repair all links, start all nodes, and wait until they are ready with one leader."""
-        self.heal()
-        for name in tuple(self._paused):
+        if self.network is not None:
+            await self.network.repair_all()
+        for name in tuple(self.paused):
             self.resume(name)
         down = [name for name in self.members if name not in self.running]
         if down:
@@ -277,69 +264,29 @@ class Cluster(LocalCluster):
         """Check that no node ended unexpectedly."""
         assert not self.crashed, self.crashed
 
-    def pid_of(self, name: str) -> int:
-        """Return the process of a node."""
-        return self._processes[name].pid
-
-    # Faults of nodes.
-
-    async def kill9(self, *names: str) -> None:
-        """Kill nodes with SIGKILL at the same time."""
-        for name in names:
-            self.signal(name, signal.SIGKILL)
-            self._paused.discard(name)
-        for name in names:
-            await self.ended(name)
-
-    def pause(self, name: str) -> None:
-        """Pause a node. It keeps its memory and connections."""
-        self._paused.add(name)
-        self.signal(name, signal.SIGSTOP)
-
-    def resume(self, name: str) -> None:
-        """Resume a paused node."""
-        self._paused.discard(name)
-        self.signal(name, signal.SIGCONT)
-
     # Faults of links. These need toxiproxy.
 
-    def cut(self, source: str, target: str) -> None:
+    async def cut(self, source: str, target: str) -> None:
         """Block one direction: the connection of the source breaks, and new ones are refused.
 
         The other direction works until the target misses the responses to its pings.
         """
         # The source would send on the connection that the target has opened.
-        self.links[target, source].silence("downstream")
-        self.links[source, target].cut()
+        await self.network.silence(self.network.peers[target, source], stream="downstream")
+        await self.network.cut(self.network.peers[source, target])
 
-    def isolate(self, name: str, *, silently: bool = False) -> None:
-        """Disconnect a node from all others, in both directions."""
-        for link in (link for pair, link in self.links.items() if name in pair):
-            if silently:
-                link.silence("upstream")
-                link.silence("downstream")
-            else:
-                link.cut()
-
-    def slow_down(self, *, latency_ms: int, jitter_ms: int = 0) -> None:
-        """Delay all connections."""
-        for link in self.links.values():
-            link.slow("upstream", latency_ms=latency_ms, jitter_ms=jitter_ms)
-            link.slow("downstream", latency_ms=latency_ms, jitter_ms=jitter_ms)
-
-    def heal(self) -> None:
-        """Open all links, and remove their toxics."""
-        for link in self.links.values():
-            link.heal()
+    def links_of(self, name: str) -> list[Link]:
+        """Return the links between a node and all others, in both directions."""
+        return self.network.between([name], (other for other in NAMES if other != name))
 
     # State.
 
     async def state(self, name: str) -> ClusterView | None:
         """Return the cluster as seen by a node; None if the node is not running."""
-        url, most_ms = self.members[name].url, LOOK.attempt_ms
+        url, most_ms = self.members[name].url, STATUS_POLICY.attempt_ms
         try:
             async with Client(
-                url, policy=LOOK, timeout_ms=most_ms, token=self.root_token
+                url, policy=STATUS_POLICY, timeout_ms=most_ms, token=self.root_token
             ) as client:
                 state = await client.cluster()
         except CoterieError:
@@ -361,10 +308,7 @@ class Cluster(LocalCluster):
             ended = [name for name in expected if name not in self.running]
             assert not ended, f"{ended} ended"
             states = await asyncio.gather(*(self.state(name) for name in expected))
-            found = [state for state in states if state is not None and state.ready]
-            leaders = {state.leader for state in found}
-            is_level = len(found) == len(expected) and len(leaders) == 1 and None not in leaders
-            return found[0] if is_level else None
+            return states[0] if agreed_leader(states) is not None else None
 
         return await until(ready, f"{expected} ready", still_s=within_s)
 
@@ -375,9 +319,8 @@ class Cluster(LocalCluster):
         async def found() -> str | None:
             self.check_none_crashed()
             states = await asyncio.gather(*(self.state(name) for name in names))
-            leaders = {state.leader if state and state.ready else None for state in states}
-            leader = leaders.pop()
-            return leader if not leaders and leader in names and leader != other_than else None
+            leader = agreed_leader(states)
+            return leader if leader in names and leader != other_than else None
 
         return await until(found, f"{names} under one leader among them, not {other_than}")
 
@@ -412,7 +355,7 @@ class Cluster(LocalCluster):
 
         return await until(level, "all nodes at one position")
 
-    async def until_reported(self, name: str, words: str) -> None:
+    async def until_reported(self, name: str, text: str) -> None:
         """Wait until `/readyz` of a node explains its state with these words."""
 
         async def is_reported() -> bool:
@@ -420,9 +363,9 @@ class Cluster(LocalCluster):
                 reply = await self.get(name, "/readyz")
             except aiohttp.ClientError:
                 return False  # It is starting.
-            return reply.status == 503 and words in reply.body["detail"]
+            return reply.status == 503 and text in reply.body["detail"]
 
-        await until(is_reported, f"{words} at {name}")
+        await until(is_reported, f"{text} at {name}")
 
     async def run(self, *arguments: str, at: Iterable[str] = ()) -> tuple[int, str, str]:
         """Run `coterie` with these nodes as endpoints, by default the running ones; see `finish`."""
@@ -438,7 +381,7 @@ class Cluster(LocalCluster):
 
     async def start_empty(self, *names: str) -> None:
         """Kill nodes, and start them without their data."""
-        await self.kill9(*names)
+        await self.kill(*names)
         for name in names:
             self.wipe(name)
         await self.start(*names)
@@ -479,7 +422,7 @@ class Cluster(LocalCluster):
             TimeoutError: no response in time.
         """
         assert self._http is not None
-        asked_s = time.monotonic()
+        sent_s = time.monotonic()
         async with self._http.request(
             method,
             (url or self.members[node].url) + path,
@@ -492,7 +435,7 @@ class Cluster(LocalCluster):
                 response.status,
                 json.loads(data) if data else {},
                 response.headers,
-                asked_s,
+                sent_s,
                 time.monotonic(),
             )
 
@@ -557,7 +500,7 @@ class Cluster(LocalCluster):
         if returncode not in EXPECTED_ENDS:
             self.crashed.append(f"{name} {processes.ending_of(returncode)}")
 
-    def _heard(self, name: str, line: str) -> None:
+    def _on_line(self, name: str, line: str) -> None:
         """Write the logs of the nodes, which pytest shows if the test fails."""
         self.lines[name].append(line)
         if '"event":"serving"' in line:
@@ -581,7 +524,7 @@ async def started(
         is_founded: if False, only the settings are written, and no node runs yet.
     """
     with contextlib.ExitStack() as claims:
-        ports = claimed_ports(2 * len(NAMES) + len(_pairs()) + 2 * ADDED_MAX, claims)
+        ports = claimed_ports(2 * (len(NAMES) + ADDED_MAX) + len(NAMES) * (len(NAMES) - 1), claims)
         cluster = Cluster(folder, ports, settings=settings, server=server)
         if source is not None:
             cluster.sources = dict.fromkeys(NAMES, source)
@@ -597,17 +540,7 @@ async def started(
 
 def shared_processes() -> set[int]:
     """Return the nodes of clusters that exist longer than a test."""
-    return {
-        process.pid
-        for cluster in _clusters
-        for process in cluster._processes.values()
-        if process.returncode is None
-    }
-
-
-def _pairs() -> list[tuple[str, str]]:
-    """Return all directions between two nodes."""
-    return [(source, target) for source in NAMES for target in NAMES if source != target]
+    return {cluster.pid_of(name) for cluster in _clusters for name in cluster.running}
 
 
 def repeated(times: int, attempt: Callable[[], Awaitable[bool]]) -> Awaitable[None]:

@@ -38,7 +38,7 @@ async def test_transfer_to_an_unknown_node(cluster: Cluster) -> None:
 async def test_transfer_to_a_dead_node(cluster: Cluster) -> None:
     """The refusal is retryable. Without a target, the other follower becomes the leader."""
     _, (dead, other) = await cluster.roles()
-    await cluster.kill9(dead)
+    await cluster.kill(dead)
     leader = await cluster.leader(*cluster.running)
 
     async def is_refused() -> bool:
@@ -62,8 +62,8 @@ async def test_sigterm_of_the_leader(cluster: Cluster) -> None:
             await load.grow(9)
             cluster.signal(leader, signal.SIGTERM)
             assert await cluster.ended(leader) == 0
-            words = "\n".join(cluster.lines[leader][-3:])
-            assert '"stopped"' in words
+            text = "\n".join(cluster.lines[leader][-3:])
+            assert '"stopped"' in text
             await load.grow(18)
             await cluster.start(leader)
             await cluster.until_ready(leader)

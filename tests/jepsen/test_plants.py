@@ -21,10 +21,10 @@ from jepsen import nemeses, workloads
 from jepsen.simulation import faults, operators
 from jepsen.simulation import workloads as simulated_workloads
 from jepsen.simulation.plan import PROFILES
-from jepsen.tools.toxiproxy_server import ROOT
+from jepsen.tools.go_programs import ROOT
 from jepsen.zoo import hunt
+from jepsen.zoo.bug import Plant, edited, planted, replaced
 from jepsen.zoo.registry import ZOO
-from jepsen.zoo.species import Plant, edited, planted, replaced
 
 SIMULATOR_SOURCE = "".join(
     file.read_text(encoding="utf-8")

@@ -12,7 +12,7 @@ from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.workloads.base import Checker, Entry, NewOutcome
+from jepsen.simulation.checker import Checker, Entry, NewOutcome
 from jepsen.simulation.workloads.fifos import ACCEPT_MS, DONE_MS, FIFOS, FifoChecker
 from jepsen.simulation.workloads.rooms import RoomChecker
 
@@ -43,7 +43,7 @@ class Bench:
         groups = (Group(Origin("a", 1), 0, requests),) if requests else ()
         index = self.machine.index + 1
         answers = self.machine.apply(index, LogEntry(now_ms, 0, groups))
-        told = [NewOutcome(REQUEST, None, outcome) for outcome in fresh] or [
+        recorded = [NewOutcome(REQUEST, None, outcome) for outcome in fresh] or [
             NewOutcome(a.request, None, a.outcome) for a in answers
         ]
         self.checker.applied(
@@ -51,7 +51,7 @@ class Bench:
                 index,
                 self.machine.now_ms,
                 now_ms * 1000,
-                told,
+                recorded,
                 [],
                 [],
                 frozenset(),

@@ -17,11 +17,10 @@ from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.storage.copies import STARTS_KEPT
 from coterie.wire.frames import MembersRequest
-from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.operators import backup_of, post_init
 from jepsen.simulation.plan import make_plan
-from jepsen.simulation.run import GuardedBuilder
+from jepsen.simulation.run import build_node
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Host, World
 from tests.replication.group import library_clock
@@ -32,7 +31,7 @@ class Site(World):
 
     def __init__(self, nodes: int) -> None:
         plan = replace(make_plan(0, profile="quiet", nodes=nodes), spares=2, snapshot_entries=None)
-        super().__init__(plan, GuardedBuilder(), Trace())
+        super().__init__(plan, build_node, Trace())
         self.start(*self.names[:nodes])
 
     def __getitem__(self, name: str) -> Host:
@@ -381,7 +380,7 @@ def test_the_status_says_why_a_member_is_refused() -> None:
     site.empty("n2", peers=())
     site["n2"].is_apart, site["n2"].replica = True, None
     assert site.init("n2") is None
-    site.network.mend_all()
+    site.network.repair_all()
     site.run(2.0)
     assert site.node("n1").status().refusals == {
         "n2": "it refused n1: it belongs to another cluster"
@@ -397,7 +396,7 @@ def test_the_status_says_why_a_member_is_refused() -> None:
 def set_back(site: Site, name: str, *, writes: int = 5) -> None:
     """Copy the disk of a running node, write without n3, and give the stopped node the copy."""
     site.stop("n3")
-    site[name].copy = OldCopy(site[name])
+    site[name].take_copy()
     site.put("n1", writes)
     site.stop(name)
     site.run_until(site.now_us + 50 * MS)
@@ -419,7 +418,7 @@ def test_a_copy_of_a_running_node_stops(copied: str, witness: str, is_restarted:
     site.stop(witness)
     site.start(copied)
     assert not site[copied].is_up
-    site.network.mend_all()
+    site.network.repair_all()
     site.start(witness)
     site.until(site.serving)
     assert site.node(witness).machine.counts().jobs == 5
@@ -442,7 +441,7 @@ def test_a_majority_with_a_copy_does_not_overrule_a_longer_log(reachable: str) -
     site = founded()
     site.lead("n1")
     site.stop("n3")
-    site["n2"].copy = OldCopy(site["n2"])
+    site["n2"].take_copy()
     site.put("n1", 6)
     site.stop("n1", "n2")
     site["n2"].set_back()
@@ -473,7 +472,7 @@ def test_a_copy_is_not_detected_if_no_witness_is_reachable() -> None:
 def grown_from_one() -> Site:
     """Return three voters. n1 has no `peers`, and a copy from the time when it was the only one."""
     site = founded(1)
-    site["n1"].copy = OldCopy(site["n1"])
+    site["n1"].take_copy()
     site.add("n2")
     site.add("n3")
     site.put("n1")
@@ -496,7 +495,7 @@ def test_a_copy_of_the_only_voter_waits_for_the_members(delay_s: float) -> None:
     """They find it at their next attempt to connect, which may be after an election timeout."""
     site = grown_from_one()
     site.cut(("n1",), ("n2", "n3"))
-    site.after(int(delay_s * SECOND), site.network.mend_all)
+    site.after(int(delay_s * SECOND), site.network.repair_all)
     assert stops_without_leading(site, "n1")
 
 

@@ -22,8 +22,8 @@ from coterie.machine.kernel.entry import Origin, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
 from coterie.wire.frames import ForwardedRequest
+from jepsen.simulation.checker import Checker
 from jepsen.simulation.timeline import Timeline
-from jepsen.simulation.workloads.base import Checker
 from jepsen.simulation.workloads.locks import LockChecker
 
 
@@ -252,8 +252,8 @@ def test_a_lost_holder_is_detected(bench: Bench) -> None:
     bench.do(AcquireLock(session, "orders"))
     machine = bench.timeline.machine
     token = machine.locks.view("orders", 0).holders[0].token
-    thing = ("lock", "orders", "")
-    machine.locks.free(machine.sessions.get(session), thing, token)
+    target = ("lock", "orders", "")
+    machine.locks.free(machine.sessions.get(session), target, token)
     bench.do(KeepAlive(session))
     assert bench.violations == ["locks"]
 

@@ -7,9 +7,9 @@ their requests. Outcomes are checked when the reply leaves the node.
 from __future__ import annotations
 
 import random
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from coterie.api.schema.base import Command, Outcome, SessionExpired, SessionNotFound
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened
@@ -21,12 +21,10 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.session import OpenedSession
 from coterie.errors import CoterieError, Refused
 from coterie.node.pending import RequestAnswered, RequestFailed
+from jepsen.simulation.checker import Checker, Complain
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.sdk import SdkConnection, Until, driven
 from jepsen.simulation.world import READ, Call, Host, World
-
-if TYPE_CHECKING:
-    from jepsen.simulation.workloads.base import Workload
 
 OVERDUE_US = 4 * SECOND
 """How much later than its timeout a reply may arrive before it counts as missing."""
@@ -43,34 +41,34 @@ class Pause:
 class Ask:
     """An effect: send a request to a node, and wait for the reply.
 
-    `patience_us`: disconnect after this time.
+    `give_up_us`: disconnect after this time.
     """
 
     host: Host
     what: Command | str
     key: str | None = None
     timeout_ms: int = 3_000
-    patience_us: int | None = None
+    give_up_us: int | None = None
 
 
 T = TypeVar("T")
 Effect = Pause | Ask | Until
-Story = Generator[Effect, Any, None]
+Script = Generator[Effect, Any, None]
 Part = Generator[Effect, Any, Any]
 
 
 class Task:
     """Runs a generator of effects, and sends it their results."""
 
-    def __init__(self, world: World, story: Story, lane: int) -> None:
+    def __init__(self, world: World, script: Script, lane: int) -> None:
         self._world = world
-        self._story = story
+        self._script = script
         self._lane = lane
         self._resume(None)
 
     def _resume(self, value: Any) -> None:
         try:
-            effect = self._story.send(value)
+            effect = self._script.send(value)
         except StopIteration:
             return
         if isinstance(effect, Pause):
@@ -111,14 +109,38 @@ class Task:
         if not ask.host.ask(call):
             world.after(1 * MS, on_done, None, lane=self._lane)
             return
-        if ask.patience_us is not None:
+        if ask.give_up_us is not None:
 
             def abandon() -> None:
                 if not is_done:
                     ask.host.abandon(call)
                     on_done(None)
 
-            world.after(ask.patience_us, abandon, lane=self._lane)
+            world.after(ask.give_up_us, abandon, lane=self._lane)
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The behaviour of clients.
+
+    Attributes:
+        name: of the module.
+        checker: creates the checker of a run.
+        turn: runs an operation with a session, and its further steps. The client itself pauses
+            between operations.
+        live: runs a client without a session, or with several ones. It must return soon after
+            `client.is_stopped`, and is then called again. By default, a client opens a session and
+            runs several turns.
+    """
+
+    name: str
+    checker: Callable[[Complain], Checker]
+    turn: Callable[[Client, Session], Part] | None = None
+    live: Callable[[Client], Script] | None = None
+
+    def __post_init__(self) -> None:
+        if self.turn is None and self.live is None:
+            raise ValueError(f"clients of {self.name} have nothing to do")
 
 
 class Client:
@@ -135,11 +157,11 @@ class Client:
         self._turns = [workload.turn for workload in workloads if workload.turn is not None]
         self.name = f"c{number}"
         self.lane = 50 + number
-        self.rng = world.lots(f"client {number}")
+        self.rng = world.rng_for(f"client {number}")
         self.home = self.rng.choice(world.names)
         self.is_stopped = False
         self._keys = 0
-        self.sdk = SdkConnection(world, world.lots(f"sdk {number}"), self.lane, self._key)
+        self.sdk = SdkConnection(world, world.rng_for(f"sdk {number}"), self.lane, self._key)
         Task(world, self._live(), self.lane)
 
     def stop(self) -> None:
@@ -158,7 +180,7 @@ class Client:
         self._keys += 1
         return f"{self.name}-{self._keys}"
 
-    def call(self, command: Command, *, patience_us: int | None = None) -> Part:
+    def call(self, command: Command, *, give_up_us: int | None = None) -> Part:
         """Send a request until there is an outcome, with one key, perhaps to several nodes.
 
         Returns:
@@ -168,7 +190,7 @@ class Client:
         key = self._key() if rng.random() < self.world.plan.key_share else None
         timeout_ms = rng.choice((300, 1_000, 3_000))
         for attempt in range(30):
-            reply = yield Ask(self.host(), command, key, timeout_ms, patience_us)
+            reply = yield Ask(self.host(), command, key, timeout_ms, give_up_us)
             if isinstance(reply, RequestAnswered):
                 return reply.outcome
             if self.is_stopped:
@@ -177,7 +199,7 @@ class Client:
                 error: CoterieError = reply.error
                 if not error.definite and key is None:
                     return None  # Without a key, a repeat could be executed twice.
-            elif key is None or patience_us is not None:
+            elif key is None or give_up_us is not None:
                 return None
             # The request was refused, or its outcome is unknown. Another node may respond.
             if rng.random() < 0.6:
@@ -191,7 +213,7 @@ class Client:
 
     # ---- operations ---------------------------------------------------------------------------
 
-    def _live(self) -> Story:
+    def _live(self) -> Script:
         rng = self.rng
         yield Pause(rng.randrange(500 * MS))
         while not self.is_stopped:
@@ -268,7 +290,7 @@ class Session:
         if isinstance(outcome, (SessionExpired, SessionNotFound)):
             self.is_over = True
 
-    def keep(self) -> Story:
+    def keep(self) -> Script:
         """Renew the session after each third of its TTL."""
         client, lease = self.client, self._lease
         for _ in range(self._renewals):
@@ -283,9 +305,10 @@ class Session:
                 else:
                     sessions = [self.id, "0-none"]
                     several = keepalives.renew_sessions(client.sdk, sessions, within_ms)
-                    renewed = (yield from driven(several))[self.id]
-                    if isinstance(renewed, Refused):
-                        raise renewed
+                    result = (yield from driven(several))[self.id]
+                    if isinstance(result, Refused):
+                        raise result
+                    renewed = result
             except Refused:
                 self.is_over = True
             except CoterieError:
@@ -312,9 +335,9 @@ class Probe:
         self._world = world
         self.host = host
         self._rng = rng
-        Task(world, self._story(), 90)
+        Task(world, self._script(), 90)
 
-    def _story(self) -> Story:
+    def _script(self) -> Script:
         number = 0
         while not self.is_answered:
             number += 1

@@ -20,7 +20,6 @@ from coterie.storage.backups import BackupInfo, write_backup
 from coterie.wire import snapshot
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Members
-from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.faults import Fault, Nemesis, down_us, victim
 from jepsen.simulation.invariants import Violation
 from jepsen.simulation.network import MS, SECOND
@@ -29,7 +28,7 @@ from jepsen.simulation.world import Host, World
 ELECTED_US: Final = 10 * SECOND
 """Time in which a majority must have a working leader."""
 
-_LOOK_US: Final = 10 * MS
+_POLL_US: Final = 10 * MS
 
 
 # ---- founding -------------------------------------------------------------------------------
@@ -37,7 +36,7 @@ _LOOK_US: Final = 10 * MS
 
 def found(world: World) -> Nemesis:
     """Run `init` until there is a cluster, often on several machines at once."""
-    rng = world.lots("init")
+    rng = world.rng_for("init")
     founders = [world.hosts[name] for name in world.names[: world.plan.nodes]]
     while not world.cluster_id:
         for host in rng.sample(founders, rng.choice((1, 1, 2, len(founders)))):
@@ -73,11 +72,11 @@ def _init_beside(
     replies: list[Reply] = []
     boots = [host.boot for host in hosts]
     contacts = _in_contact(world, hosts)
-    world.say(hosts[0].name, "is asked to init")
+    world.log(hosts[0].name, "is asked to init")
     post_init(hosts[0], replies, backup, above)
     while not replies and boots == [host.boot for host in hosts] and hosts[0].is_up:
         contacts &= _in_contact(world, hosts)
-        yield _LOOK_US
+        yield _POLL_US
     is_founded = bool(replies) and isinstance(replies[0], RequestAnswered)
     if is_founded and contacts:
         world.complain("one cluster", f"init succeeded in contact with {sorted(contacts)}")
@@ -146,7 +145,7 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
             break
         for wait_us in (0, rng.randrange(2 * SECOND)):
             yield wait_us
-            nodes = [host.subject for host in hosts if isinstance(host.subject, Node)]
+            nodes = [host.subject for host in hosts if host.subject is not None]
             tokens = [node.machine.tokens.last for node in nodes if node.engine.members]
             if any(token <= highest for token in tokens):
                 world.complain("tokens increase", f"restored {tokens} after {highest}")
@@ -168,7 +167,7 @@ def _ask_for(world: World, rng: random.Random, action: str, name: str, **more: A
     if not host.is_up or host.is_copy or host.is_apart:
         return
     world.count("changes of members asked")
-    world.say(host.name, f"is asked to {action} {name} {more or ''}")
+    world.log(host.name, f"is asked to {action} {name} {more or ''}")
     request, first = MembersRequest(0, action, name, **more), len(world.committed) - 1
     if action == "add":
         # Until then, the cluster cannot be expected to wait for this version.
@@ -284,8 +283,8 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
     if host is None or host.replica is None:
         return
     world.disks_at_risk += 1
-    host.copy = world.copies[host.identity] = OldCopy(host)
-    world.say(host.name, "has its disk copied")
+    world.copies[host.identity] = host.take_copy()
+    world.log(host.name, "has its disk copied")
     yield rng.randrange(SECOND, 3 * SECOND)
     host.kill(power=False)
     yield down_us(rng)
@@ -328,7 +327,7 @@ def edit_peers(world: World, rng: random.Random) -> Nemesis:
     if world.committed and not host.is_apart:
         host.kill(power=False)
         host.named_peers = _random_peers(world, rng, host)
-        world.say(host.name, f"gets the peers {host.named_peers}")
+        world.log(host.name, f"gets the peers {host.named_peers}")
         yield down_us(rng)
         host.start()
 
@@ -345,7 +344,7 @@ def move(world: World, rng: random.Random) -> Nemesis:
     host.stop()
     host.address = address
     world.count("moved")
-    world.say(host.name, f"moves to {address}")
+    world.log(host.name, f"moves to {address}")
     yield 0 if world.is_calm else down_us(rng)
     host.start()
     while True:
@@ -373,8 +372,8 @@ def check_majority(world: World) -> None:
     """
     if not world.committed:
         return
-    rng, committed = world.lots("majority"), world.committed[-1]
-    engines = [h.subject.engine for h in world.up() if isinstance(h.subject, Node) and h.replica]
+    rng, committed = world.rng_for("majority"), world.committed[-1]
+    engines = [h.subject.engine for h in world.up() if h.subject is not None and h.replica]
     possible = [committed, *(e.members for e in engines if e.members not in world.committed)]
 
     def has_majority(hosts: Sequence[Host]) -> bool:

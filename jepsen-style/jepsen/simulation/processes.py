@@ -9,7 +9,9 @@ import asyncio
 import contextlib
 import itertools
 import math
+import os
 import socket
+from collections import deque
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -43,14 +45,15 @@ class _Task(asyncio.Task[Any]):
 @contextlib.contextmanager
 def deterministic(world: World) -> Iterator[None]:
     """Make random numbers, and the order of sets of objects, depend only on the seed."""
-    rng, numbers = world.lots("system"), itertools.count()
+    rng, numbers = world.rng_for("system"), itertools.count()
 
     def numbered(self: Any) -> int:
         if not hasattr(self, "_hash"):
             self._hash = next(numbers)
-        return self._hash
+        return int(self._hash)
 
     with contextlib.ExitStack() as stack:
+        stack.enter_context(patch.dict(os.environ))  # `ClientProcess` changes it.
         for target, value in {
             "os.urandom": rng.randbytes,
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
@@ -65,6 +68,11 @@ def deterministic(world: World) -> Iterator[None]:
 
 class Process(asyncio.BaseEventLoop):
     """An event loop that runs as an event of the world whenever it has work."""
+
+    # Internals of the base class.
+    _run_once: Callable[[], None]
+    _ready: deque[asyncio.Handle]
+    _scheduled: list[asyncio.TimerHandle]
 
     def __init__(self, world: World, name: str, clock: Clock) -> None:
         super().__init__()
@@ -87,7 +95,7 @@ class Process(asyncio.BaseEventLoop):
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return _Task(coro, loop=self, **options)
 
-    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
         if asyncio._get_running_loop() is not self:
             self._wake(self.world.now_us)
         return super().call_soon(callback, *args, context=context)
@@ -169,13 +177,14 @@ class Server(Process):
 
     def _resume(self) -> None:
         if self.is_up:
-            self._host.post("do", lambda _: self.is_ending or self._run())
+            self._host.post("do", lambda _: None if self.is_ending else self._run())
 
 
 class _CheckedNode:
     """A node whose requests and replies are compared with the committed log."""
 
     def __init__(self, host: Host, server: Server) -> None:
+        assert host.subject is not None
         self._node = host.subject
         self._server = server
         self._host = host
@@ -193,7 +202,7 @@ class _CheckedNode:
         if self._server.is_ending:
             raise ShuttingDown("the process has ended")
         seq: int = self._node.submit(command, replied, **options)
-        request = RequestId(self._host.name, self._world.builder.start_of(self._host), seq)
+        request = RequestId(self._host.name, self._node.replica.origin.boot, seq)
         self._world.timeline.submitted(request, self._world.now_us)
         # A node that dies gives up its requests without a call.
         self._world.timeline.given_up(request)
@@ -241,16 +250,22 @@ class ClientProcess(Process):
 
     Attributes:
         cut_us: nothing is delivered in either direction before this time.
+        uses_channels: False if its environment restricts the SDK to plain HTTP.
     """
 
     def __init__(self, world: World, name: str, servers: Servers) -> None:
-        self.rng = rng = world.lots(name)
+        self.rng = rng = world.rng_for(name)
         # The SDK allows for clocks that differ by a tenth.
         super().__init__(world, name, Clock(rng, min(world.plan.drift, 0.1 - world.plan.drift)))
         self.servers = servers
         self.cut_us = 0
+        self.uses_channels = True
         self._fault_share = rng.choice((0.0, 0.01, 0.04))
         self._addresses: dict[socket.socket, str] = {}
+
+    def _run(self) -> None:
+        os.environ["COTERIE_NO_CHANNEL"] = "" if self.uses_channels else "1"
+        super()._run()
 
     def arrival_us(self) -> int:
         """Return when data that is sent now arrives. Some of it is delayed for seconds."""
@@ -348,7 +363,7 @@ class Stream(asyncio.Transport):
         if isinstance(what, bytes):
             world = self._process.world
             if world.trace.wanted:
-                world.say(self._process.name, f"from {self.peer._process.name}: {_text(what)}")
+                world.log(self._process.name, f"from {self.peer._process.name}: {_text(what)}")
             self.protocol.data_received(what)
         elif what is not None or not self.protocol.eof_received():
             self._close(what)

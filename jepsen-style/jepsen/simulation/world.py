@@ -11,24 +11,25 @@ import random
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.errors import CoterieError
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.events import EventLog
+from coterie.node.node import Node
 from coterie.node.pending import RequestAnswered, RequestFailed
 from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_probe
 from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
 from coterie.replication.base import MEMBERS
-from coterie.replication.engine import EngineSettings
+from coterie.replication.engine import EngineSettings, use_clock
 from coterie.storage.disk import DiskFailed
 from coterie.storage.identity import IdentityMismatch
 from coterie.wire import frames
 from coterie.wire.members import Members, decode_members
+from jepsen.simulation.checker import Checker, Complain
 from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.disk import SimDisk, Stopped
 from jepsen.simulation.invariants import RaftInvariants, Replica, Violation
@@ -36,10 +37,9 @@ from jepsen.simulation.network import MS, REDIAL_US, SECOND, Connection, Network
 from jepsen.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
 from jepsen.simulation.timeline import Timeline
 from jepsen.simulation.trace import Trace
-from jepsen.simulation.workloads.base import Checker, Complain
 
 SPIN_ROUNDS_MAX = 2_000
-SPIN_LOOKS_MAX = 10_000
+CLOCK_READS_MAX = 10_000
 """More rounds within 0.1 s, or more clock readings in a round, are a busy loop."""
 
 CUT_INSTALLS = 0.5
@@ -54,81 +54,11 @@ CLEAN_REFUSALS = ("JournalCorrupt", "SnapshotCorrupt", "IdentityMismatch", "Engi
 
 READ = "read"
 
+LATE_MS = 50
+"""Time after a deadline until a healthy leader must have replicated it."""
 
-class Subject(Protocol):
-    """A simulated node: the production node, or the stock library."""
-
-    def connected(self, peer: str) -> None: ...
-
-    def disconnected(self, peer: str) -> None: ...
-
-    def receive(self, sender: Any, frame: bytes) -> None:
-        """Receive a frame; the sender is a hello, or the name of a stock node."""
-
-    def begin_round(self) -> bool:
-        """Run a round until its disk I/O; return whether it must wait for the disk."""
-
-    def end_round(self) -> float:
-        """Complete the round; return the seconds until the next one."""
-
-    def submit(
-        self,
-        command: Command,
-        on_reply: Callable[[Any], None],
-        *,
-        timeout_ms: int = 10_000,
-        key: str | None = None,
-        fingerprint: bytes | None = None,
-    ) -> int: ...
-
-    def abandon(self, seq: int) -> None: ...
-
-    def read(self, on_ready: Callable[[Any], None], *, timeout_ms: int = 10_000) -> None: ...
-
-    def transfer(self, to: str | None, on_reply: Callable[[Any], None]) -> None: ...
-
-    @property
-    def applied_index(self) -> int: ...
-
-
-class Builder(Protocol):
-    """Creates nodes: production nodes, stock nodes, or nodes with a guard turned off."""
-
-    synced: bool
-    """Return whether the journal is synced, so that durability can be checked."""
-
-    def build(self, host: Host) -> tuple[Subject, Replica, int]:
-        """Recover a node from the disk of the host. `boot` is part of request ids."""
-
-    def start_of(self, host: Host) -> int:
-        """Return the number of the start in the ids of requests."""
-
-    def members(self, host: Host) -> Members | None:
-        """Return the members in force at a node."""
-
-    def enter(self, host: Host) -> None:
-        """Set global state, before every call into the node of this host."""
-
-    def wait_for_disk(self, subject: Subject) -> None:
-        """Write and sync, between the two parts of a round."""
-
-    def crashed(self, host: Host, subject: Subject, *, power: bool) -> None:
-        """Clean up after the process of a node has ended."""
-
-    def now_ms(self, subject: Subject) -> int:
-        """Return the cluster time of a leader."""
-
-    def overdue(self, subject: Subject) -> str | None:
-        """Return the work that a healthy leader should have done in the last round."""
-
-    def full_state(self, subject: Subject) -> bytes:
-        """Return the whole state, for the final comparison."""
-
-    def history(self, subject: Subject) -> EventLog:
-        """Return the event log."""
-
-    def orphans(self, subject: Subject) -> Sequence[int]:
-        """Return waiting requests that this node accepted and has abandoned."""
+TIME_EVERY_MS = 500
+"""Maximum age of the last entry while there are deadlines."""
 
 
 @dataclass(slots=True)
@@ -180,21 +110,21 @@ class Host:
         self.address = f"{name}:7201"
         # Its setting `peers`: all founders, or one of them for a node that is added later.
         founders = world.names[: world.plan.nodes]
-        named = founders if name in founders else [world.lots(f"peers {name}").choice(founders)]
+        named = founders if name in founders else [world.rng_for(f"peers {name}").choice(founders)]
         self.named_peers = {peer: f"{peer}:7201" for peer in named if peer != name}
         self.addresses: Addresses = {peer: (f"{peer}:7201",) for peer in self.peers}  # dialled
-        self.rng = world.lots(f"host {name}")
-        self.disk = SimDisk(world.lots(f"disk {name}"))
+        self.rng = world.rng_for(f"host {name}")
+        self.disk = SimDisk(world.rng_for(f"disk {name}"))
         self.disk.on_sync = self._on_sync
         self.clock = Clock(self.rng, world.plan.drift)
         # In some runs, the wall clocks were never set.
-        apart_ms = world.lots("walls").choice((500, 500, 500, 3_600_000))
+        apart_ms = world.rng_for("walls").choice((500, 500, 500, 3_600_000))
         self.wall_offset_ms = self.rng.randrange(-apart_ms, apart_ms)
         self.wall_ahead_ms = 0  # set by a fault
         # The feature level that its version reads.
         self.newest = 1 if world.plan.versions else levels.LEVEL
         self.installed_us = 0  # when its version was installed
-        self.subject: Subject | None = None
+        self.subject: Node | None = None
         self.replica: Replica | None = None
         self.identity = f"unique-{name}"
         self.may_found = False  # an operator has asked it to
@@ -205,7 +135,6 @@ class Host:
         self.greeted: set[str] = set()  # identities that have completed a handshake with this disk
         self.copy: OldCopy | None = None  # of its disk
         self.boot = 0  # number of starts, including failed ones
-        self.origin_boot = 0  # counted by the node itself
         self.is_refused = False  # a bit was flipped: the node must not start again
         self.flipped: tuple[str, int] | None = None
         self.is_flip_at_end = False
@@ -221,7 +150,7 @@ class Host:
         self._cost_us = 0  # of the current round
         self._is_syncing = False  # waiting for the disk between two parts of a round
         self._has_taken_in = False  # input has arrived meanwhile
-        self._looks = 0  # clock readings in the current round
+        self._clock_reads = 0  # clock readings in the current round
         self._spin = 0
         self._spin_since_us = 0
         self._overdue: str | None = None  # in the last round
@@ -231,8 +160,8 @@ class Host:
 
     def now(self) -> float:
         """Return monotonic time. Fail if a loop waits for it to change."""
-        self._looks += 1
-        if self._looks > SPIN_LOOKS_MAX:
+        self._clock_reads += 1
+        if self._clock_reads > CLOCK_READS_MAX:
             raise Violation("no busy loop", f"{self.name} reads its clock in a busy loop")
         return self.clock.seconds(self.world.now_us + self._cost_us)
 
@@ -244,8 +173,14 @@ class Host:
     def send(self, peer: str, frame: bytes) -> None:
         """Send a message."""
         world = self.world
-        if self.copy is not None and self.copy.is_in_use:
-            self.copy.sends(frame)
+        if (
+            self.is_copy
+            and not self.world.is_doomed
+            and isinstance(frames.decode(frame), frames.RaftMessage)
+        ):
+            # If an old copy takes part in Raft, no guarantee holds any more.
+            self.world.is_doomed = True
+            self.world.count("copies that no reachable node could detect")
         elif frame[1] in (VOTE_ANSWER_TAG, VOTE_REQUEST_TAG) and not self.is_apart:
             self._note_vote(peer, frame)
         world.network.send(self.name, peer, frame, world.now_us + self._cost_us)
@@ -286,7 +221,7 @@ class Host:
         """Install another version, which reads this level."""
         self.newest, self.installed_us = newest, self.world.now_us
         self.world.count("other versions installed")
-        self.world.say(self.name, f"gets a version that reads level {newest}")
+        self.world.log(self.name, f"gets a version that reads level {newest}")
 
     def upgrade(self) -> None:
         """Stop the process, and install the later version."""
@@ -317,9 +252,9 @@ class Host:
         self.disk.fail_before = 0.0 if world.is_calm else world.plan.stop_share
         cuts_installs = "cut_install" in world.plan.faults and not world.is_calm
         self.disk.cut_installs = CUT_INSTALLS if cuts_installs else 0.0
-        world.builder.enter(self)
+        use_clock(self.now)  # The clock of the library is global.
         try:
-            self.subject, self.replica, self.origin_boot = world.builder.build(self)
+            self.subject, self.replica = world.build_node(self)
         except (Stopped, DiskFailed) as death:
             self._died(f"crashed during startup: {death}")
             return
@@ -337,10 +272,10 @@ class Host:
             self.is_refused = True
             self.subject = None
             world.count("refusals")
-            world.say(self.name, f"refuses to start: {error}")
+            world.log(self.name, f"refuses to start: {error}")
             self.disk.crash(power=False)
             return
-        world.say(self.name, f"starts, boot {self.boot}")
+        world.log(self.name, f"starts, boot {self.boot}")
         if self.is_copy or self.is_apart:
             self.replica = None  # Its promises are not those of the node.
         if self.flipped is not None:
@@ -354,7 +289,7 @@ class Host:
 
     def _keep_probing(self, admission: Admission | None) -> Generator[int, None, None]:
         """Do what the transport does: look for old copies at the former places of members."""
-        world, rng = self.world, self.world.lots(f"probes {self.name} {self.boot}")
+        world, rng = self.world, self.world.rng_for(f"probes {self.name} {self.boot}")
         yield rng.randrange(REDIAL_US // 2, REDIAL_US)
         while admission is not None and admission is self.admission:
             for place in () if self.is_paused else addresses_to_probe(self.name, admission.members):
@@ -388,7 +323,7 @@ class Host:
                 f"({flipped}) is not in the last write",
             )
         world.count("flips taken for a torn tail")
-        world.say(self.name, "a flipped bit at the end of the journal looked like a torn write")
+        world.log(self.name, "a flipped bit at the end of the journal looked like a torn write")
         self.is_refused = True
         self.subject = self.replica = None
 
@@ -398,12 +333,19 @@ class Host:
         self.identity = f"unique-{self.name}-{self.boot}"
         self.may_found = self.is_apart = False
         self.greeted.clear()
-        self.disk = SimDisk(self.world.lots(f"disk {self.identity}"))
+        self.disk = SimDisk(self.world.rng_for(f"disk {self.identity}"))
         self.disk.on_sync = self._on_sync
         self.copy = self.flipped = None
         self.world.raft.wiped(self.name)
         self.world.forget_terms(self.name)
-        self.world.say(self.name, "has an empty disk")
+        self.world.log(self.name, "has an empty disk")
+
+    def take_copy(self) -> OldCopy:
+        """Copy the disk of the running node."""
+        assert self.replica is not None
+        rng = self.world.rng_for(f"copy {self.identity} {self.world.now_us}")
+        self.copy = OldCopy(self.disk, self.replica, rng)
+        return self.copy
 
     def set_back(self) -> None:
         """Give a node that is down the copy of its disk. It no longer counts as this node."""
@@ -412,7 +354,7 @@ class Host:
         self.disk.on_sync = self._on_sync
         self.world.raft.wiped(self.name)
         self.world.count("set back")
-        self.world.say(self.name, "gets an old copy of its disk")
+        self.world.log(self.name, "gets an old copy of its disk")
 
     def follow(self, addresses: Addresses) -> None:
         """Do what the transport does: dial these addresses, and check the open connections."""
@@ -437,21 +379,21 @@ class Host:
         """Stop the process, as an operator does."""
         if self.subject is not None:
             self._end(power=False)
-            self.world.say(self.name, "is stopped")
+            self.world.log(self.name, "is stopped")
 
     def kill(self, *, power: bool) -> None:
         """Kill the process between two rounds, but not after the phase with faults."""
         if self.subject is None or self.world.is_calm:
             return
         self._end(power=power)
-        self.world.say(self.name, "loses power" if power else "is killed")
+        self.world.log(self.name, "loses power" if power else "is killed")
 
-    def _died(self, story: str) -> None:
+    def _died(self, trace_text: str) -> None:
         """Handle that the process has died at a disk operation."""
         world = self.world
         power = not world.plan.kill_only and self.rng.random() < 0.6
         self._end(power=power)
-        world.say(self.name, f"{story}{', with a power loss' if power else ''}")
+        world.log(self.name, f"{trace_text}{', with a power loss' if power else ''}")
         world.at(world.now_us + self.rng.randrange(20 * MS, 2 * SECOND), self.start, lane=self.lane)
 
     def _end(self, *, power: bool) -> None:
@@ -462,7 +404,7 @@ class Host:
         subject, self.subject, self.replica = self.subject, None, None
         self.admission = None
         if subject is not None:
-            world.builder.crashed(self, subject, power=power)
+            world.count("snapshots installed", subject.engine.snapshots_installed)
         self.disk.crash(power=power)
         self.disk.full = self.disk.write_fails = self.disk.sync_fails = False
         self.paused_us = 0
@@ -490,7 +432,7 @@ class Host:
         if self.world.is_calm:
             return
         self.paused_us = max(self.paused_us, self.world.now_us + for_us)
-        self.world.say(self.name, f"is paused for {for_us / 1e6:.3f} s")
+        self.world.log(self.name, f"is paused for {for_us / 1e6:.3f} s")
         self.wake(self.paused_us)
 
     def resume(self) -> None:
@@ -547,12 +489,12 @@ class Host:
         else:
             self._guarded(self._round)
 
-    def _guarded(self, work: Callable[[Subject], float | None]) -> None:
+    def _guarded(self, work: Callable[[Node], float | None]) -> None:
         """Call the node, check its state, deliver its replies, and schedule the next round."""
         world, subject = self.world, self.subject
         assert subject is not None
-        self._cost_us = self._looks = 0
-        world.builder.enter(self)
+        self._cost_us = self._clock_reads = 0
+        use_clock(self.now)  # The clock of the library is global.
         try:
             wait = work(subject)
         except (Stopped, DiskFailed) as death:
@@ -590,7 +532,7 @@ class Host:
             self.wake(self._busy_us + max(1, int(wait * 1e6 / self.clock.rate) + 1))
         self._cost_us = 0
 
-    def _round(self, subject: Subject) -> float | None:
+    def _round(self, subject: Node) -> float | None:
         """Run a round; return None if it continues after disk I/O."""
         self._take_in(subject)
         self._leave_out_stop()
@@ -602,16 +544,16 @@ class Host:
             if self.world.plan.threaded:
                 self._begin_sync(subject)
                 return None
-            self.world.builder.wait_for_disk(subject)
+            subject.wait_for_disk()
         return subject.end_round()
 
-    def _begin_sync(self, subject: Subject) -> None:
+    def _begin_sync(self, subject: Node) -> None:
         """Wait for the disk in a thread, which ends at a random time."""
         least_us, most_us = self.sync_us
         delay_us = least_us + int((most_us - least_us) * self.rng.random())
         is_early = self.rng.random() < 0.5
         if is_early:
-            self.world.builder.wait_for_disk(subject)
+            subject.wait_for_disk()
             self._cost_us = 0
         self._is_syncing, self._has_taken_in = True, False
         self.world.after(delay_us, self._end_sync, is_early, self.boot, lane=self.lane)
@@ -623,9 +565,9 @@ class Host:
             self.world.at(self.paused_us, self._end_sync, is_early, boot, lane=self.lane)
             return
 
-        def finish(subject: Subject) -> float:
+        def finish(subject: Node) -> float:
             if not is_early:
-                self.world.builder.wait_for_disk(subject)
+                subject.wait_for_disk()
             self._cost_us = 0
             self._is_syncing = False
             wait = subject.end_round()
@@ -633,7 +575,7 @@ class Host:
 
         self._guarded(finish)
 
-    def _take_in(self, subject: Subject) -> None:
+    def _take_in(self, subject: Node) -> None:
         """Process all new input."""
         inbox = self._inbox
         while inbox:
@@ -657,7 +599,7 @@ class Host:
             elif kind == "do":
                 first(subject)
 
-    def _submit(self, subject: Subject, call: Call) -> None:
+    def _submit(self, subject: Node, call: Call) -> None:
         def on_reply(reply: RequestAnswered | RequestFailed) -> None:
             call.replies += 1
             if call.replies > 1:
@@ -680,7 +622,7 @@ class Host:
         except CoterieError as error:
             on_reply(RequestFailed(error))
             return
-        call.request = RequestId(self.name, self.world.builder.start_of(self), seq)
+        call.request = RequestId(self.name, subject.replica.origin.boot, seq)
         self.world.timeline.submitted(call.request, call.began_us)
 
     def _settle(self, call: Call, reply: RequestAnswered | RequestFailed, position: int) -> None:
@@ -726,9 +668,9 @@ class Host:
             left_out_us = int(stopped_us * (1 - world.plan.drift)) - CHECK_QUORUM_US
             world.timeline.stopped_us += max(0, left_out_us)
 
-    def _watch_duties(self, subject: Subject) -> None:
+    def _watch_duties(self, subject: Node) -> None:
         """Check that due tasks are done in the next round. A new leader may need this round."""
-        before, self._overdue = self._overdue, self.world.builder.overdue(subject)
+        before, self._overdue = self._overdue, _overdue(subject)
         if before is not None and self._overdue is not None:
             raise Violation("deadlines are processed", f"{self.name} is late: {self._overdue}")
 
@@ -755,7 +697,7 @@ class Service:
     changes: int = 0
     _last: tuple[str, int] | None = None
 
-    def look(self, server: Host | None, since_us: int) -> None:
+    def sample(self, server: Host | None, since_us: int) -> None:
         """Add the time since the last call."""
         if server is None or server.replica is None:
             return
@@ -771,12 +713,12 @@ class World:
     def __init__(
         self,
         plan: Plan,
-        builder: Builder,
+        build_node: Callable[[Host], tuple[Node, Replica]],
         trace: Trace,
         checkers: Sequence[Callable[[Complain], Checker]] = (),
     ) -> None:
         self.plan = plan
-        self.builder = builder
+        self.build_node = build_node
         self.trace = trace
         self.now_us = 0
         self.steps = 0
@@ -808,40 +750,41 @@ class World:
             on_append=self.timeline.appended,
             on_commit=self._on_commit,
             digest_at=self.timeline.digest_at,
-            synced=builder.synced,
         )
-        self.network = Network(self, self.names, plan.weather, self.lots)
+        self.network = Network(self, self.names, plan.link_quality, self.rng_for)
         self.hosts = {name: Host(self, name) for name in self.names}
 
     # ---- time, random numbers and trace ---------------------------------------------------------
 
-    def lots(self, purpose: str) -> random.Random:
+    def rng_for(self, purpose: str) -> random.Random:
         """Return a separate random generator for each purpose, so that they do not affect each other."""
         return random.Random(f"{self.plan.seed}/{purpose}")
 
-    def at(self, time_us: int, act: Callable[..., None], *args: Any, lane: int = 99) -> None:
+    def at(self, time_us: int, callback: Callable[..., None], *args: Any, lane: int = 99) -> None:
         """Schedule a call. At the same time, lower lanes come first."""
         self._pushed += 1
-        heapq.heappush(self._heap, (time_us, lane, self._pushed, act, args))
+        heapq.heappush(self._heap, (time_us, lane, self._pushed, callback, args))
 
-    def after(self, delay_us: int, act: Callable[..., None], *args: Any, lane: int = 99) -> None:
+    def after(
+        self, delay_us: int, callback: Callable[..., None], *args: Any, lane: int = 99
+    ) -> None:
         """Schedule a call after a delay."""
-        self.at(self.now_us + delay_us, act, *args, lane=lane)
+        self.at(self.now_us + delay_us, callback, *args, lane=lane)
 
-    def spawn(self, story: Generator[int, None, None], lane: int = 99) -> None:
+    def spawn(self, trace_text: Generator[int, None, None], lane: int = 99) -> None:
         """Run a generator that yields the µs until it continues."""
 
         def resume() -> None:
-            delay_us = next(story, None)
+            delay_us = next(trace_text, None)
             if delay_us is not None:
                 self.after(delay_us, resume, lane=lane)
 
         resume()
 
-    def say(self, who: str, text: str) -> None:
+    def log(self, who: str, text: str) -> None:
         """Add a line to the trace."""
         if self.trace.wanted:
-            self.trace.say(self.now_us, who, text)
+            self.trace.log(self.now_us, who, text)
 
     def count(self, what: str, number: int = 1) -> None:
         """Add to the summary."""
@@ -874,10 +817,10 @@ class World:
         heap = self._heap
         pop = heapq.heappop
         while heap and heap[0][0] <= time_us:
-            at_us, _, _, act, args = pop(heap)
+            at_us, _, _, callback, args = pop(heap)
             self.now_us = at_us
             self.steps += 1
-            act(*args)
+            callback(*args)
             if self._complaint is not None:
                 raise self._complaint
             if is_done is not None and is_done():
@@ -898,7 +841,7 @@ class World:
         if (role, term) != self._roles[host.name]:
             self._roles[host.name] = (role, term)
             if self.trace.wanted:
-                self.say(host.name, f"is {role} in term {term}, log ends at {replica.log[-1][1:]}")
+                self.log(host.name, f"is {role} in term {term}, log ends at {replica.log[-1][1:]}")
         if self._complaint is not None:
             raise self._complaint
 
@@ -950,8 +893,6 @@ class World:
 
     def dial(self, source: str, target: str) -> Connection | None:
         """Run the real handshake with each of these processes, until one succeeds."""
-        if self.plan.stock:
-            return {}
         here = self.hosts[source]
         for there in self._listeners(here, target):
             if here.admission is None or there.admission is None:
@@ -960,8 +901,10 @@ class World:
                 continue
             dialler, listener = self.shake_hands(here, here.admission, there, target)
             for one, other in ((here, there), (there, here)):
-                if one.copy is not None and one.is_copy and there.name == target:
-                    one.copy.met(one, other, has_dialled=one is here)
+                copy = one.copy if one.is_copy and there.name == target else None
+                if copy is not None and copy.has_escaped(one, other, has_dialled=one is here):
+                    detail = f"{one.name} goes on after it met {other.name}"
+                    self.complain("an old copy is refused", detail)
             if dialler.session is not None and listener.session is not None:
                 if len({here.admission.cluster_id, there.admission.cluster_id} - {""}) > 1:
                     self.complain("one cluster", f"{source} and {target} connect two clusters")
@@ -997,12 +940,12 @@ class World:
     def members(self) -> Members | None:
         """Return the members in force at the leader."""
         leader = self.leader()
-        return None if leader is None else self.builder.members(leader)
+        return None if leader is None or leader.subject is None else leader.subject.engine.members
 
     def committed_members(self) -> Members | None:
         """Like `members`, but None during a change, because the next leader may take it back."""
         leader, members = self.leader(), self.members()
-        if leader is None or members is None:
+        if leader is None or leader.subject is None or members is None:
             return None
         engine = leader.subject.engine
         return members if engine.members_index <= engine.commit_index else None
@@ -1056,6 +999,19 @@ class World:
         return host
 
 
+def _overdue(subject: Node) -> str | None:
+    """Return the overdue work that a healthy leader should have replicated."""
+    engine, machine, clock = subject.engine, subject.machine, subject.replica.cluster_clock
+    if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:
+        return None
+    now_ms, due_ms = clock.now_ms(subject.health.round_at), machine.next_deadline_ms()
+    if due_ms is not None and now_ms > due_ms + LATE_MS:
+        return f"a deadline was due at {due_ms} ms, and the time is {now_ms} ms"
+    if due_ms is not None and now_ms > machine.now_ms + TIME_EVERY_MS + LATE_MS:
+        return f"the last entry has the time {machine.now_ms} ms, and the time is {now_ms} ms"
+    return None
+
+
 @dataclass(slots=True)
 class Result:
     """The result of a seed."""
@@ -1067,4 +1023,4 @@ class Result:
     detail: str = ""
     at_us: int = 0
     virtual_us: int = 0
-    story: str = ""
+    trace_text: str = ""

@@ -97,7 +97,7 @@ async def test_no_job_is_lost_when_the_leader_is_killed(cluster: FrontCluster) -
         group.create_task(produce())
         group.create_task(consume())
         await killed.wait()
-        await cluster.kill9(leader)
+        await cluster.kill(leader)
     assert sorted(taken) == sorted(acknowledged)
     for client in clients.values():
         await client.close()
@@ -130,7 +130,7 @@ async def test_a_job_of_a_killed_node_is_delivered_again(cluster: FrontCluster) 
         return bool(tube.body.get("waiting"))
 
     await until(parked, "a wait in the queue")
-    await cluster.kill9(follower)
+    await cluster.kill(follower)
     for name in ("a", "b"):
         await here.put(name)
     taken = [await asyncio.wait_for(here.next(60 * SECOND_NS), CALL_S) for _ in range(2)]
@@ -147,22 +147,22 @@ async def test_jobs_are_shared_with_beanstalkd_clients(cluster: FrontCluster) ->
     node = next(name for name, at in cluster.everywhere("goyaad") if at == there)
     reader, writer = await asyncio.open_connection(*cluster.at(node, "beanstalkd"))
 
-    async def say(line: bytes) -> bytes:
+    async def send(line: bytes) -> bytes:
         writer.write(line + b"\r\n")
         return (await asyncio.wait_for(reader.readline(), CALL_S)).rstrip()
 
-    told = await say(b"put 0 0 60 5\r\nhello")
-    number = told.removeprefix(b"INSERTED ").decode()
+    response = await send(b"put 0 0 60 5\r\nhello")
+    number = response.removeprefix(b"INSERTED ").decode()
     assert await client.next(10 * SECOND_NS) == {"ID": number, "Body": b"hello"}
-    assert await say(b"delete " + number.encode()) == b"NOT_FOUND"
+    assert await send(b"delete " + number.encode()) == b"NOT_FOUND"
     number = await client.put("", b"back")
-    assert await say(b"delete " + number.encode()) == b"DELETED"
+    assert await send(b"delete " + number.encode()) == b"DELETED"
     assert await _error(client.next()) == TIMED_OUT
     await client.put("a name", b"x")
-    told = await say(b"reserve-with-timeout 10")
-    reserved, _, size = told.removeprefix(b"RESERVED ").partition(b" ")
+    response = await send(b"reserve-with-timeout 10")
+    reserved, _, size = response.removeprefix(b"RESERVED ").partition(b" ")
     assert (size, await reader.readexactly(3)) == (b"1", b"x\r\n")
-    assert await say(b"delete " + reserved) == b"DELETED"
+    assert await send(b"delete " + reserved) == b"DELETED"
     assert await client.put("a name") == ""
     await _empty(client)
     writer.close()

@@ -20,8 +20,8 @@ async def test_all_nodes_have_all_fronts(cluster: FrontCluster) -> None:
             writer.close()
             await writer.wait_closed()
     victim = await cluster.leader()
-    await cluster.kill9(victim)
-    await cluster.make_whole()
+    await cluster.kill(victim)
+    await cluster.repair()
     for front in MODULES:
         _, writer = await asyncio.open_connection(*cluster.at(victim, front))
         writer.close()

@@ -132,14 +132,14 @@ async def test_clients_notice_no_death_of_the_leader(cluster: FrontCluster) -> N
                 return len(issued) > 20
 
             await until(enough, "tickets issued before the leader dies")
-            await cluster.kill9(leader)
+            await cluster.kill(leader)
             killed.set()
 
         async with asyncio.TaskGroup() as group:
             for own in range(6):
                 group.create_task(issue(nodes[others[own % 2]], str(own), after=5))
             group.create_task(kill())
-        await cluster.make_whole()
+        await cluster.repair()
         other = await nodes[leader].open("other")
         for node in nodes.values():
             found = await node.good("GET", "/dump/resources/kept.t")
@@ -177,7 +177,7 @@ async def test_a_session_in_go_survives_the_death_of_the_leader(cluster: FrontCl
             return any(each["Name"] == "taker" for each in sessions.values())
 
         await until(begun, "the Go client's sessions")
-    await cluster.kill9(leader)
+    await cluster.kill(leader)
     report = json.loads(await running)
     assert report["Errors"] == []
     assert report["Lost"] == 0

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from coterie.testing import VirtualCluster
-from jepsen.tools.go_programs import _go
+from jepsen.tools.go_programs import find_go
 from tests.integration.recipes.programs import RECIPES
 
 
@@ -19,12 +19,12 @@ from tests.integration.recipes.programs import RECIPES
 def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path: Path) -> None:
     """The version of the generator is pinned in go.mod."""
     folder = shutil.copytree(RECIPES / "go", tmp_path / "go")
-    go, environment = _go(tmp_path)
+    go, environment = find_go(tmp_path)
     # An older Go downloads the version that the generator needs.
     environment["GOTOOLCHAIN"] = "auto"
 
-    def run(*words: str) -> str:
-        return subprocess.check_output(words, cwd=folder, env=environment, text=True)
+    def run(*arguments: str) -> str:
+        return subprocess.check_output(arguments, cwd=folder, env=environment, text=True)
 
     urllib.request.urlretrieve(f"{coterie.url}/openapi.json", folder / "openapi.json")
     # With -trimpath, as for the other Go programs, the standard library is compiled only once.

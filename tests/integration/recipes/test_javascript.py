@@ -122,14 +122,14 @@ async def js(
     request: pytest.FixtureRequest, cluster: Cluster, runtime: Script
 ) -> AsyncIterator[Script]:
     """Run scripts with the variables of `SET_UP`. Both clients start at the node n1."""
-    await cluster.make_whole()
+    await cluster.repair()
     digest = hashlib.sha256(b"secret").hexdigest()
     variables = (
         f"name = 'app/{request.node.name}'; rootToken = '{ROOT_TOKEN}'; digest = '{digest}';"
     )
     assert await runtime(variables + SET_UP) is None
     yield runtime
-    await cluster.make_whole()
+    await cluster.repair()
     assert await runtime("await client.close(); await root.close()") is None
 
 
@@ -297,14 +297,14 @@ async def test_the_worker_of_the_page(cluster: Cluster, tmp_path: Path) -> None:
     async with running(cluster, "javascript", tmp_path) as programs:
         environ = {"COTERIE_ACCESS_TOKEN": ROOT_TOKEN, "TTL": "2h"}
         first = await programs.start("first", NODE, "worker.mjs", **environ)
-        before = await first.until_said(r"token (\d+)\n")
+        before = await first.until_printed(r"token (\d+)\n")
         second = await programs.start("second", NODE, "worker.mjs", **environ)
         first.signal(signal.SIGINT)
         assert await first.ended() == 0
-        assert "stopped: session closed" in first.said
-        after = await second.until_said(r"token (\d+)\n")
+        assert "stopped: session closed" in first.output
+        after = await second.until_printed(r"token (\d+)\n")
         assert int(after[1]) > int(before[1])
         async with Client(cluster.members["n1"].url, token=ROOT_TOKEN) as client:
             assert (await client.revoke("reports/daily", reason="deploy", wait_ms=30_000)).ended
         assert await second.ended() == 0
-        assert "was revoked (deploy)" in second.said
+        assert "was revoked (deploy)" in second.output

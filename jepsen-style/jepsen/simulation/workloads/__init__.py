@@ -1,6 +1,6 @@
 """Workloads: the operations of simulated clients, and the checks of their outcomes.
 
-A workload has a *turn* or a *life*, which clients run during faults, and a *checker*. The checker receives
+A workload has a *turn* or a *live* function, which clients run during faults, and a *checker*. The checker receives
 all committed entries in order, with a state machine that never crashes, and reports violated rules.
 These rules are checked for all workloads already (timeline.py, run.py): replies agree with the log,
 repeats take effect once, waiters get an outcome, sessions end in time, tokens increase, and all nodes
@@ -46,21 +46,21 @@ import pkgutil
 import random
 from collections.abc import Sequence
 
-from jepsen.simulation.workloads.base import Checker, Workload
+from jepsen.simulation.checker import Checker
+from jepsen.simulation.clients import Workload
+from jepsen.simulation.plan import HANDLES
 
 __all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "draw", "find", "names"]
 
 DEFAULT = "locks"
 MIXED = "mixed"
-HANDLES = "handles"
-"""The programs of `jepsen.simulation.handles`, which run instead of the clients of this package."""
 
 _LOCKS_SHARE, _MIXED_SHARE, _HANDLES_SHARE = 0.4, 0.25, 0.2
 
 
 def names() -> list[str]:
     """Return the names of all workloads, sorted."""
-    return sorted(module.name for module in pkgutil.iter_modules(__path__) if module.name != "base")
+    return sorted(module.name for module in pkgutil.iter_modules(__path__))
 
 
 def find(text: str) -> list[Workload]:
@@ -92,7 +92,7 @@ def draw(seed: int, among: Sequence[str] | None = None) -> str:
     if among is None and random.Random(f"{seed}/handles?").random() < _HANDLES_SHARE:
         return HANDLES
     rng = random.Random(f"{seed}/workload")
-    lot = rng.random()
-    if not others or lot < _LOCKS_SHARE:
+    draw = rng.random()
+    if not others or draw < _LOCKS_SHARE:
         return DEFAULT
-    return MIXED if lot < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)
+    return MIXED if draw < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)

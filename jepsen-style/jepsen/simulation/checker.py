@@ -1,4 +1,4 @@
-"""The base classes of workloads: clients, and checkers that check the committed log.
+"""The base of the checkers of workloads.
 
 A checker receives only the committed log, so unit tests can pass it an invalid history.
 """
@@ -7,16 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 from coterie.api import limits
 from coterie.api.schema.base import Command, Outcome, Queued
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-
-if TYPE_CHECKING:
-    from jepsen.simulation.clients import Client, Part, Session, Story
 
 Complain = Callable[[str, str], None]
 """Called with the name of a violated rule, and details."""
@@ -114,7 +111,7 @@ class Waiter:
     Attributes:
         names: of the objects that it waits for.
         variant: tells apart the entries of a session for the same objects.
-        is_vague: its order is unknown, because the session has repeated the request, or has come back.
+        is_indefinite: its order is unknown, because the session has repeated the request, or has come back.
     """
 
     session: str
@@ -123,11 +120,11 @@ class Waiter:
     variant: object = None
     order: int = 0
     requests: set[RequestId] = field(default_factory=set)
-    is_vague: bool = False
+    is_indefinite: bool = False
 
     def is_before(self, other: Waiter) -> bool:
         """Return whether it certainly has to be served before another one."""
-        is_sure = not self.is_vague and not other.is_vague
+        is_sure = not self.is_indefinite and not other.is_indefinite
         return is_sure and (self.priority, self.order) < (other.priority, other.order)
 
 
@@ -161,7 +158,7 @@ class Waiters:
                 self._checker.count("waited")
                 self._orders += 1
                 known = self._waiting.setdefault((new.session, new.names, new.variant), new)
-                known.is_vague |= known is not new
+                known.is_indefinite |= known is not new
                 known.requests.add(request)
         self._by_request = {one: w for w in self._waiting.values() for one in w.requests}
         for key, waiter in list(self._waiting.items()):
@@ -182,7 +179,9 @@ class Waiters:
         new = self._waiter_of(command)
         if new is not None:
             new.order = self._orders + 1
-            new.is_vague = self._returns_until_ms.get((new.session, new.names), 0) > entry.now_ms
+            new.is_indefinite = (
+                self._returns_until_ms.get((new.session, new.names), 0) > entry.now_ms
+            )
         return new
 
     def _left(self, waiter: Waiter, entry: Entry) -> None:
@@ -195,25 +194,6 @@ def _still_waiting(waiter: Waiter, entry: Entry) -> set[RequestId]:
     return {one for one in waiter.requests if isinstance(entry.machine.answer(one), Queued)}
 
 
-@dataclass(frozen=True, slots=True)
-class Workload:
-    """The behaviour of clients.
-
-    Attributes:
-        name: of the module.
-        checker: creates the checker of a run.
-        turn: runs an operation with a session, and its further steps. The client itself pauses
-            between operations.
-        live: runs a client without a session, or with several ones. It must return soon after
-            `client.is_stopped`, and is then called again. By default, a client opens a session and
-            runs several turns.
-    """
-
-    name: str
-    checker: Callable[[Complain], Checker]
-    turn: Callable[[Client, Session], Part] | None = None
-    live: Callable[[Client], Story] | None = None
-
-    def __post_init__(self) -> None:
-        if self.turn is None and self.live is None:
-            raise ValueError(f"clients of {self.name} have nothing to do")
+def views_of(objects: Any, now_ms: int) -> list[Any]:
+    """Return the views of all objects of a primitive, by name."""
+    return [objects.view(name, now_ms) for name in objects.names]
