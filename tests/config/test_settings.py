@@ -529,7 +529,7 @@ class TestSessionQueue:
         assert found.front_session_queue_interval_ms == 45_000
 
     @pytest.mark.parametrize(
-        ("variable", "value", "cure"),
+        ("variable", "value", "hint"),
         [
             ("PORT", "http", "is not a valid port; use a number up to 65535"),
             ("PORT", "65536", "is not a valid port"),
@@ -540,11 +540,11 @@ class TestSessionQueue:
         ],
     )
     def test_a_bad_value_names_its_variable_and_the_cure(
-        self, variable: str, value: str, cure: str
+        self, variable: str, value: str, hint: str
     ) -> None:
         """session-queue does not start with such a value either."""
         problem = problems_of({}, self.OWN | {variable: value})
-        assert f'"{value}" (environment {variable}) {cure}' in problem
+        assert f'"{value}" (environment {variable}) {hint}' in problem
 
     def test_one_active_window_is_warned_of(self) -> None:
         """With one active window, late visitors lose their access, whatever the source of the

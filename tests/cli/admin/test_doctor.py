@@ -69,7 +69,7 @@ class TestPeers:
         assert (finding.state, learned) == ("ok", {}), finding
 
     @pytest.mark.parametrize(
-        ("more", "found", "cure"),
+        ("more", "found", "hint"),
         [
             ({"secret": b"quite another secret"}, "another cluster secret", "the same secret"),
             ({"cluster": "other"}, "another cluster", "the same cluster name"),
@@ -78,14 +78,14 @@ class TestPeers:
         ],
     )
     async def test_the_reason_of_a_refusal_is_reported(
-        self, tmp_path: Path, more: dict[str, Any], found: str, cure: str
+        self, tmp_path: Path, more: dict[str, Any], found: str, hint: str
     ) -> None:
         """With a way to fix it."""
         async with peer(**more) as (address, learned):
             finding = await probe(config_of(tmp_path), "n2", address)
         assert (finding.state, learned) == ("wrong", {})
         assert found in finding.found
-        assert cure in finding.cure
+        assert hint in finding.hint
 
     async def test_an_unreachable_peer_is_reported(self, tmp_path: Path) -> None:
         """With the system's error."""
@@ -165,10 +165,10 @@ class TestMachine:
             config = config_of(tmp_path, http=f"127.0.0.1:{other.getsockname()[1]}")
             http, listen = checks.addresses(config, is_running=False)
             assert (http.state, listen.state) == ("wrong", "ok")
-            assert "stop the process that uses it" in http.cure
+            assert "stop the process that uses it" in http.hint
             assert checks.addresses(config, is_running=True)[0].state == "ok"
         config = config_of(tmp_path, http="192.0.2.1:7101", insecure="on")
-        assert "an interface of this machine" in checks.addresses(config, is_running=False)[0].cure
+        assert "an interface of this machine" in checks.addresses(config, is_running=False)[0].hint
 
 
 class TestCluster:
@@ -201,7 +201,7 @@ class TestCluster:
         findings = checks.cluster_health({"http://n1": state(**more)}, {}, None)
         bad = [each for each in findings if each.state != "ok"]
         assert [(each.check, each.state) for each in bad] == [(check, how)]
-        assert bad[0].cure
+        assert bad[0].hint
 
     def test_a_wrong_clock_is_reported(self) -> None:
         """The Date header is only precise to a second."""

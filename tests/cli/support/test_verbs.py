@@ -78,7 +78,7 @@ async def test_a_slow_request_is_reported_in_a_terminal() -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "cure"),
+    ("error", "hint"),
     [
         (ConnectionLost("a: [SSL: CERTIFICATE_VERIFY_FAILED] unable to get"), "Add the authority"),
         (
@@ -103,11 +103,11 @@ async def test_a_slow_request_is_reported_in_a_terminal() -> None:
         (Refused("held", code="lock_held", status=409, reason={}), None),
     ],
 )
-def test_a_connection_error_has_a_hint(error: CoterieError, cure: str | None) -> None:
+def test_a_connection_error_has_a_hint(error: CoterieError, hint: str | None) -> None:
     """For people; programs only get the code."""
     first, *more = exits.describe(error, "table", command="coterie locks list").split("\n")
     assert first.endswith(error.detail)
-    assert [line.startswith(cure or "-") for line in more] == ([True] if cure else [])
+    assert [line.startswith(hint or "-") for line in more] == ([True] if hint else [])
     assert json.loads(exits.describe(error, "json", command="coterie"))["detail"] == error.detail
 
 

@@ -55,7 +55,7 @@ def ms_of(length: Length, name: str = "", *, least_ms: int = 0, most_ms: int = M
             # The product may be infinite although the factor is not.
             ms = round(length * 1_000) if math.isfinite(length * 1_000) else MS_MAX + 1
         else:
-            raise TypeError(f"{_shown(length)} is not a duration; {_CURE}")
+            raise TypeError(f"{_shown(length)} is not a duration; {_HINT}")
         if not least_ms <= ms <= most_ms:
             raise ValueError(
                 f"{_shown(length)} is out of range; use {spell(least_ms)} to {spell(most_ms)}"
@@ -121,7 +121,7 @@ def _parts(text: str) -> list[tuple[str, str]]:
             return [
                 (number, unit) for number, unit in zip(iso.groups(), "wdhms", strict=True) if number
             ]
-    raise ValueError(f"{_shown(text)} is not a duration; {_CURE}")
+    raise ValueError(f"{_shown(text)} is not a duration; {_HINT}")
 
 
 def _shown(value: object) -> str:
@@ -132,7 +132,7 @@ def _shown(value: object) -> str:
     return text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}…"
 
 
-_CURE = 'use seconds such as 30 or 0.5, or a text such as "250ms", "30s", "1h30m", "PT30S"'
+_HINT = 'use seconds such as 30 or 0.5, or a text such as "250ms", "30s", "1h30m", "PT30S"'
 _MS = timedelta(milliseconds=1)
 _UNITS_US = {
     "us": 1,

@@ -44,13 +44,13 @@ class Finding(NamedTuple):
     """The result of one check.
 
     Attributes:
-        cure: how to fix it; may be empty if the state is ok.
+        hint: how to fix it; may be empty if the state is ok.
     """
 
     check: str
     state: State
     found: str
-    cure: str = ""
+    hint: str = ""
 
 
 def data_folder(config: Config) -> list[Finding]:
@@ -74,12 +74,12 @@ def disk_space(config: Config) -> list[Finding]:
     usage = shutil.disk_usage(nearest(config.data))
     needed = 2 * (config.segment_bytes + config.snapshot_bytes)
     found = f"{usage.free / 2**30:.1f} of {usage.total / 2**30:.1f} GiB free"
-    cure = "free some space, or use a larger disk: a node stops when its disk is full"
+    hint = "free some space, or use a larger disk: a node stops when its disk is full"
     if usage.free < needed:
         found = f"{found}; the node needs {needed / 2**30:.1f} GiB"
-        return [Finding("disk space", "wrong", found, cure)]
+        return [Finding("disk space", "wrong", found, hint)]
     state: State = "warning" if usage.free < FREE_PART_LOW * usage.total else "ok"
-    return [Finding("disk space", state, found, cure if state != "ok" else "")]
+    return [Finding("disk space", state, found, hint if state != "ok" else "")]
 
 
 def sync_speed(config: Config) -> list[Finding]:
@@ -103,11 +103,11 @@ def sync_speed(config: Config) -> list[Finding]:
         return [Finding("disk sync", "wrong", str(error), "check that the node can write there")]
     median_ms, worst_ms = statistics.median(times_ms), max(times_ms)
     found = f"median {median_ms:.1f} ms, maximum {worst_ms:.1f} ms"
-    cure = "use a separate disk for data, ideally an SSD with power-loss protection"
+    hint = "use a separate disk for data, ideally an SSD with power-loss protection"
     if median_ms >= SYNC_MS_BAD:
-        return [Finding("disk sync", "wrong", f"{found}: this causes elections", cure)]
+        return [Finding("disk sync", "wrong", f"{found}: this causes elections", hint)]
     state: State = "warning" if median_ms >= SYNC_MS_SLOW else "ok"
-    return [Finding("disk sync", state, found, cure if state != "ok" else "")]
+    return [Finding("disk sync", state, found, hint if state != "ok" else "")]
 
 
 def certificate(config: Config, now_s: float) -> list[Finding]:
@@ -122,8 +122,8 @@ def certificate(config: Config, now_s: float) -> list[Finding]:
         left_s = each.expires_s - now_s
         found = f"{each.expiring} {validity_text(each.expires_s, now_s)}"
         state: State = "ok" if left_s >= EXPIRES_SOON_S else "warning" if left_s > 0 else "wrong"
-        cure = "renew it on every node; running nodes load the new files within 30 s"
-        findings.append(Finding(check, state, found, "" if state == "ok" else cure))
+        hint = "renew it on every node; running nodes load the new files within 30 s"
+        findings.append(Finding(check, state, found, "" if state == "ok" else hint))
     return findings
 
 
@@ -131,8 +131,8 @@ def open_files() -> list[Finding]:
     """Check the limit of open files: each client uses one."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < FILES_FEW:
-        cure = "increase the limit (LimitNOFILE= of the unit, or ulimit -Hn)"
-        return [Finding("open files", "warning", f"limit {hard}", cure)]
+        hint = "increase the limit (LimitNOFILE= of the unit, or ulimit -Hn)"
+        return [Finding("open files", "warning", f"limit {hard}", hint)]
     limit = "no limit" if hard == resource.RLIM_INFINITY else f"limit {hard}"
     return [Finding("open files", "ok", limit)]
 
@@ -164,13 +164,13 @@ def _address(name: str, address: Address, *, is_running: bool) -> Finding:
     except OSError as error:
         if error.errno == errno.EADDRINUSE and is_running:
             return Finding(check, "ok", f"{address}, in use by the running node")
-        cures = {
+        hints = {
             errno.EADDRINUSE: "stop the process that uses it (ss -ltnp), or choose another port",
             errno.EADDRNOTAVAIL: "use the address of an interface of this machine",
             errno.EACCES: "use a port above 1023, or grant CAP_NET_BIND_SERVICE",
         }
         why = error.strerror or str(error)
-        return Finding(check, "wrong", f"{address}: {why}", cures.get(error.errno or 0, ""))
+        return Finding(check, "wrong", f"{address}: {why}", hints.get(error.errno or 0, ""))
     return Finding(check, "ok", f"{address}, free")
 
 
@@ -212,13 +212,13 @@ def cluster_health(
 
 def _lags(best: ClusterView) -> list[Finding]:
     slow = [node for node in best.nodes if (node.lag or 0) > LAG_HIGH]
-    cure = "wait; if it does not catch up, its disk or network is too slow for the load"
+    hint = "wait; if it does not catch up, its disk or network is too slow for the load"
     if not slow:
         most = max((node.lag or 0 for node in best.nodes), default=0)
         entries = "entry" if most == 1 else "entries"
         return [Finding("lag", "ok", f"at most {most} {entries}")]
     return [
-        Finding("lag", "warning", f"{node.id} is {node.lag} entries behind", cure) for node in slow
+        Finding("lag", "warning", f"{node.id} is {node.lag} entries behind", hint) for node in slow
     ]
 
 
@@ -229,8 +229,8 @@ def _versions(best: ClusterView) -> list[Finding]:
             found.setdefault(node.version, []).append(node.id)
     text = "; ".join(f"{version}: {', '.join(nodes)}" for version, nodes in sorted(found.items()))
     if len(found) > 1:
-        cure = "finish the upgrade, one node at a time, the leader last"
-        return [Finding("versions", "warning", text, cure)]
+        hint = "finish the upgrade, one node at a time, the leader last"
+        return [Finding("versions", "warning", text, hint)]
     return [Finding("versions", "ok", text or "unknown")]
 
 
@@ -246,9 +246,9 @@ def clock_skew(dates_ms: Mapping[str, int], here_ms: int) -> list[Finding]:
         for name, there_ms in dates_ms.items()
         if abs(there_ms - here_ms) > SKEW_MS_MAX
     }
-    cure = "synchronize the clocks with NTP (timedatectl set-ntp true); locks do not depend on it"
+    hint = "synchronize the clocks with NTP (timedatectl set-ntp true); locks do not depend on it"
     findings = [
-        Finding("clock", "warning", f"{name} differs by {off_ms / 1_000:+.0f} s", cure)
+        Finding("clock", "warning", f"{name} differs by {off_ms / 1_000:+.0f} s", hint)
         for name, off_ms in off.items()
     ]
     if not findings and dates_ms:

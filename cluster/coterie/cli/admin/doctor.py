@@ -198,7 +198,11 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
 
 def _show(findings: Sequence[Finding], output: str) -> None:
     if output in {"json", "yaml"}:
-        click.echo(dump({"findings": [each._asdict() for each in findings]}, output))
+        # The names of release 0.2.0.
+        rows = [
+            dict(zip(("check", "state", "found", "cure"), each, strict=True)) for each in findings
+        ]
+        click.echo(dump({"findings": rows}, output))
         return
     if output == "name":
         for each in findings:
@@ -213,5 +217,5 @@ def _show(findings: Sequence[Finding], output: str) -> None:
     for each in findings:
         word, colour = _MARKS[each.state]
         click.echo(f"{styled(f'{word:<7}', fg=colour)}  {each.check:<{width}}  {each.found}")
-        if each.cure and each.state != "ok":
-            click.echo(f"{'':7}  {'':{width}}  → {each.cure}")
+        if each.hint and each.state != "ok":
+            click.echo(f"{'':7}  {'':{width}}  → {each.hint}")

@@ -21,7 +21,7 @@ from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused
 
 TIMEOUT_S = 3.0
 
-_CURES = {
+_HINTS = {
     Reason.SECRET: "use the same secret on both nodes (secret_file, COTERIE_SECRET)",
     Reason.CLUSTER: "use the same cluster name on both nodes, or correct the address",
     Reason.WRONG_NODE: "correct the addresses in peers: another node uses this address",
@@ -43,20 +43,20 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
             if await _handshake(dialler, config, peer, address):
                 return Finding(f"peer {peer}", "ok", f"{address} accepts this node")
         found = f"{address} closed the connection"
-        cure = "check that it is the peer address of a node, and that both or neither use TLS"
+        hint = "check that it is the peer address of a node, and that both or neither use TLS"
     except HandshakeRefused as refusal:
         found = f"{address}: {refusal}"
-        cure = _CURES.get(refusal.reason, "see the log of that node")
+        hint = _HINTS.get(refusal.reason, "see the log of that node")
     except TimeoutError:
         found = f"{address} does not respond"
-        cure = "check that it is the peer address of a node, and the firewall"
+        hint = "check that it is the peer address of a node, and the firewall"
     except ssl.SSLError as error:
         found = f"{address}: TLS error: {error.reason or error}"
-        cure = "check tls_cert, tls_key and tls_ca"
+        hint = "check tls_cert, tls_key and tls_ca"
     except OSError as error:
         found = f"{address} is unreachable: {reason_of(error)}"
-        cure = f"check that {peer} is running, its address in peers, and the firewall"
-    return Finding(f"peer {peer}", "wrong", found, cure)
+        hint = f"check that {peer} is running, its address in peers, and the firewall"
+    return Finding(f"peer {peer}", "wrong", found, hint)
 
 
 async def _handshake(dialler: Dialler, config: Config, peer: str, address: Address) -> bool:

@@ -76,13 +76,13 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         best = best_of(list(states.values()))
         verdict, problems = judge(best, failures)
         reasons = [problem.reason for problem in problems]
-        behind = [
+        lagging = [
             f"{state.node} at {url} is not ready: {state.why_not_ready}"
             for url, state in states.items()
             if state.ready is False
         ]
-        if verdict == HEALTHY and behind:
-            verdict, reasons = DEGRADED, behind
+        if verdict == HEALTHY and lagging:
+            verdict, reasons = DEGRADED, lagging
         if conflict := several_clusters(states):
             best, verdict, reasons = None, UNAVAILABLE, [conflict, KEEP_ONE_CLUSTER]
         if verdict == HEALTHY or time.monotonic() >= end_s:
@@ -173,13 +173,13 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
         yield Problem(f"no leader, according to {best.node}: writes are not possible", _START_NODES)
     for node in best.nodes:
         if node.member == "lost":
-            cure = f"run coterie members replace {node.id}"
+            hint = f"run coterie members replace {node.id}"
             if best.leader is None:
-                cure += (
+                hint += (
                     " when there is a leader; if most voters have lost theirs, run coterie recover"
                 )
             yield Problem(
-                f"{node.id} has lost its data: {cure}",
+                f"{node.id} has lost its data: {hint}",
                 "or start it with its own disk, if that still exists; never with a copy",
             )
         elif node.state in {"unreachable", "candidate"} or node.connected is False:

@@ -71,7 +71,7 @@ def tickets(data: bytes) -> list[ImportedTicket]:
         held: dict[Any, Any] = _typed(resource, "Tickets", dict, {})
         for ticket_name, one in sorted(held.items()):
             data_of: bytes = _typed(one, "Data", bytes, b"")
-            issuer, claimant = (_id_of(one, who) for who in ("Issuer", "Claimant"))
+            issuer, claimant = (_id_of(one, role) for role in ("Issuer", "Claimant"))
             found.append(ImportedTicket(name, ticket_name, data_of, issuer, claimant, is_lock))
     return sorted(found, key=lambda one: (one.resource, one.name))
 
@@ -195,6 +195,6 @@ def _text(one: object, name: str) -> str:
     return text
 
 
-def _id_of(one: object, who: str) -> str | None:
-    nested = _typed(one, who, dict, {})
+def _id_of(one: object, role: str) -> str | None:
+    nested = _typed(one, role, dict, {})
     return _text(nested, "Id") or None

@@ -58,7 +58,7 @@ VERB = Verb(
     parameters=(
         CliParameter(
             name="session",
-            place="query",
+            location="query",
             is_required=True,
             environ="COTERIE_SESSION",
             completion=SESSIONS,
@@ -66,7 +66,7 @@ VERB = Verb(
         option(
             "want",
             "Also explain a request for this object, such as /locks/orders.",
-            place="query",
+            location="query",
             metavar="PATH",
         ),
     ),

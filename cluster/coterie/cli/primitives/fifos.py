@@ -74,7 +74,9 @@ GROUP = PrimitiveCommand(
         Verb(
             name="delete",
             operation=operations.delete_fifo,
-            parameters=(option("force", "Also if it has tickets.", place="query", kind="switch"),),
+            parameters=(
+                option("force", "Also if it has tickets.", location="query", kind="switch"),
+            ),
             done_text="deleted",
             examples=("coterie fifos delete $FIFO --force",),
         ),

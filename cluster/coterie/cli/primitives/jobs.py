@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 TUBES = NameSource(operations.list_tubes.path, "tubes", "tube")
 _JOBS = part("job", is_many=True)
-_STATE = option("state", "State of the jobs.", place="query", kind=STATES, default="ready")
+_STATE = option("state", "State of the jobs.", location="query", kind=STATES, default="ready")
 ERROR = option("error", "Why the attempt failed. Without this option, it does not count as failed.")
 _COLUMNS = ("job", "tube", "state")
 
@@ -223,7 +223,7 @@ GROUP = PrimitiveCommand(
                     name="key",
                     flag="--job-key",
                     help="Only the job with this key.",
-                    place="query",
+                    location="query",
                 ),
             ),
             items="jobs",
@@ -293,7 +293,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="cancel-key",
             operation=operations.cancel_job_by_key,
-            parameters=(CliParameter(name="key", place="query", is_required=True),),
+            parameters=(CliParameter(name="key", location="query", is_required=True),),
             success="cancelled",
             columns=("job", "cancelled", "state", "expires_in_ms"),
             id_field="job",

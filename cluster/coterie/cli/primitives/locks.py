@@ -90,7 +90,7 @@ GROUP = PrimitiveCommand(
                 option(
                     "order",
                     "By name, or longest queue first.",
-                    place="query",
+                    location="query",
                     kind=("name", "queue"),
                 ),
             ),
@@ -118,13 +118,13 @@ GROUP = PrimitiveCommand(
                 option(
                     "since",
                     "Only grants that were held at this time or later.",
-                    place="query",
+                    location="query",
                     metavar="TIME",
                 ),
                 option(
                     "until",
                     "Only grants that were held at this time or earlier.",
-                    place="query",
+                    location="query",
                     metavar="TIME",
                 ),
             ),

@@ -87,7 +87,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="revoke",
             operation=operations.revoke_ticket,
-            parameters=(replace(SESSION, place="query"),),
+            parameters=(replace(SESSION, location="query"),),
             details='To end only the claim, use "coterie resources revoke-claim".',
             columns=("revoked", "claimant"),
             examples=("coterie resources revoke gpus gpu-1",),

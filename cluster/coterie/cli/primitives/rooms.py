@@ -45,7 +45,7 @@ GROUP = PrimitiveCommand(
                     name="pass",
                     flag="--pass",
                     help="The pass printed by join.",
-                    place="bearer",
+                    location="bearer",
                     is_required=True,
                 ),
             ),

@@ -49,7 +49,7 @@ GROUP = PrimitiveCommand(
                     is_many=True,
                 ),
                 option("ttl", "The token expires after this time; default: never.", kind="time"),
-                option("id", "Id of the token; default: a random one.", place="path"),
+                option("id", "Id of the token; default: a random one.", location="path"),
             ),
             prepare=_with_id,
             make_body=lambda body: {"roles": [], **body},

@@ -53,7 +53,7 @@ class CliParameter:
     Attributes:
         name: of the field in the request.
         flag: such as `--session`; empty for an argument.
-        place: part of the request; `bearer` is the header Authorization.
+        location: part of the request; `bearer` is the header Authorization.
         kind: type of the value. A `payload` is text, or bytes as base64; a `time` is in milliseconds.
         completion: source of names for shell completion.
     """
@@ -61,7 +61,7 @@ class CliParameter:
     name: str
     flag: str = ""
     help: str = ""
-    place: Literal["path", "query", "body", "bearer"] = "body"
+    location: Literal["path", "query", "body", "bearer"] = "body"
     kind: Kind = "text"
     default: Any = None
     is_required: bool = False
@@ -150,7 +150,7 @@ class PrimitiveCommand:
 def part(name: str, completion: NameSource | None = None, *, is_many: bool = False) -> CliParameter:
     """Return an argument that is part of the path."""
     return CliParameter(
-        name=name, place="path", is_required=True, completion=completion, is_many=is_many
+        name=name, location="path", is_required=True, completion=completion, is_many=is_many
     )
 
 
@@ -184,13 +184,13 @@ WAIT = option("wait", "How long to wait; default: do not wait.", kind="time")
 PRIORITY = option(
     "priority", "Priority in the queue; smaller numbers are served first.", kind="number"
 )
-PREFIX = option("prefix", "Only names with this prefix.", place="query")
+PREFIX = option("prefix", "Only names with this prefix.", location="query")
 SEARCH = option(
     "search",
     "Only results with this text in a name, or in the id or meta of a session.",
-    place="query",
+    location="query",
 )
-LIMIT = option("limit", "Maximum number of results; default: all.", place="query", kind="number")
+LIMIT = option("limit", "Maximum number of results; default: all.", location="query", kind="number")
 
 _STALE = click.option(
     "--stale",
@@ -330,20 +330,20 @@ def _requests(
 
 
 def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -> Request:
-    places: dict[str, FieldValues] = {"path": {}, "query": {}, "body": {}, "bearer": {}}
+    locations: dict[str, FieldValues] = {"path": {}, "query": {}, "body": {}, "bearer": {}}
     for parameter in verb.parameters:
         value = values.get(parameter.name)
         if value is None or (value is False and parameter.kind == "switch") or value == ():
             continue
-        places[parameter.place][parameter.name] = _api_value(parameter, value)
-    body: FieldValues | None = places["body"]
+        locations[parameter.location][parameter.name] = _api_value(parameter, value)
+    body: FieldValues | None = locations["body"]
     if verb.make_body is not None:
-        body = verb.make_body(places["body"])
-    query = places["query"]
+        body = verb.make_body(locations["body"])
+    query = locations["query"]
     if is_stale:
         query["consistency"] = "stale"
     operation = verb.operation
-    names = [places["path"][name] for name in re.findall(r"{(\w+)}", operation.path)]
+    names = [locations["path"][name] for name in re.findall(r"{(\w+)}", operation.path)]
     return Request(
         operation.method,
         operation.target(*names, **query),
@@ -351,7 +351,7 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
         key=None if verb.is_read or verb.is_repeatable else key or new_key(),
         wait_ms=values.get("wait") or 0,
         is_repeatable=verb.is_read or verb.is_repeatable,
-        bearer=next(iter(places["bearer"].values()), None),
+        bearer=next(iter(locations["bearer"].values()), None),
     )
 
 

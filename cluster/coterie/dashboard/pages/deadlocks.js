@@ -25,12 +25,12 @@ export function deadlock({ likely, circle, sessions }) {
       ${revokeSession(session)}
     </li>`,
   );
-  const cure = likely ? "One must release, stop waiting, or end." : "Others may still release the objects.";
+  const advice = likely ? "One must release, stop waiting, or end." : "Others may still release the objects.";
   return html`
     <section class="card deadlock" key=${sessions.join()}>
       <div>
         <h2>${likely ? "Deadlock" : "Possible deadlock"}</h2>
-        ${hint("These sessions wait for each other. ", cure)}
+        ${hint("These sessions wait for each other. ", advice)}
         <ul>${steps}</ul>
       </div>
       ${graph(circle)}
