@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 
@@ -12,8 +13,7 @@ _PLAIN = re.compile(r"(?![yn]\Z)[a-z][a-z0-9_./@ -]*", re.IGNORECASE | re.ASCII)
 
 
 class _Dumper(yaml.SafeDumper):
-    def ignore_aliases(self, data: object) -> bool:
-        return True
+    """Has its own representers."""
 
 
 def _text(dumper: _Dumper, text: str) -> yaml.ScalarNode:
@@ -27,5 +27,7 @@ _Dumper.add_representer(str, _text)
 
 def emit(value: object) -> str:
     """Return a JSON value as a YAML document without a final newline."""
-    text = yaml.dump(value, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=math.inf)
+    # PyYAML refuses subclasses of dict, and writes aliases for objects that occur twice.
+    plain = json.loads(json.dumps(value))
+    text = yaml.dump(plain, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=math.inf)
     return text.removesuffix("\n...\n").removesuffix("\n")
