@@ -6,6 +6,8 @@ import asyncio
 import os
 import ssl
 from collections.abc import AsyncIterator
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from urllib.parse import quote
 
@@ -20,7 +22,7 @@ from coterie.config.certificates import ApiCertificates
 from coterie.config.loading import load
 from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.net.tls import TlsConnection
+from coterie.net.http import Connection
 from coterie.testing.local_node import LocalNode
 
 HOST = "127.0.0.1"
@@ -213,6 +215,19 @@ async def test_the_last_response_ends_immediately(secured: Secured) -> None:
     await writer.wait_closed()
 
 
+@pytest.mark.both_loops
+async def test_a_client_can_send_the_rest_of_a_refused_body(secured: Secured) -> None:
+    """Many clients read the response only then."""
+
+    def post() -> int:
+        context = ssl.create_default_context(cafile=secured.folder / "ca.pem")
+        with closing(HTTPSConnection(HOST, secured.port, context=context)) as client:
+            client.request("POST", "/v1/sessions", bytes(30_000_000))
+            return client.getresponse().status
+
+    assert await asyncio.to_thread(post) == 413
+
+
 @with_client_ca
 async def test_a_connection_knows_the_names_of_its_client(secured: Secured) -> None:
     context = ssl.create_default_context(cafile=secured.folder / "ca.pem")
@@ -220,7 +235,7 @@ async def test_a_connection_knows_the_names_of_its_client(secured: Secured) -> N
     _, writer = await asyncio.open_connection(HOST, secured.port, ssl=context)
     connections = secured.gateway._limits
     assert connections is not None
-    while not (found := [each for each in connections if isinstance(each, TlsConnection)]):
+    while not (found := [each for each in connections if isinstance(each, Connection)]):
         await asyncio.sleep(0.01)
     assert found[0].names == ("alice",)
     writer.close()

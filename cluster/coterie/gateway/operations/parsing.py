@@ -401,6 +401,36 @@ class QueryReader:
             raise bad_request(name, str(error)) from None
 
 
+class PathReader:
+    """Extracts the names from the paths of a route.
+
+    It decodes strictly, unlike the router. Otherwise, two different paths could have the same name.
+    """
+
+    __slots__ = ("_positions",)
+
+    def __init__(self, path: str):
+        self._positions = [
+            (index, segment[1:-1])
+            for index, segment in enumerate(path.split("/"))
+            if segment.startswith("{")
+        ]
+
+    def read(self, raw_path: str) -> Mapping[str, str]:
+        """Return the decoded names.
+
+        Args:
+            raw_path: path of the request line without its query, still percent-encoded.
+
+        Raises:
+            Problem: a segment is not percent-encoded UTF-8.
+        """
+        segments = raw_path.split("/")
+        if "%" not in raw_path and raw_path.isascii():
+            return {field: segments[index] for index, field in self._positions}
+        return {field: path_segment(segments[index], field) for index, field in self._positions}
+
+
 def path_segment(raw: str, field: str) -> str:
     """Decode a percent-encoded segment of a path.
 
@@ -440,8 +470,8 @@ def _essence(content_type: str) -> str:
 
 
 def _plain(text: str) -> str:
-    for ours, theirs in (("Expected", "expected"), ("Invalid enum", "invalid"), ("`", "")):
-        text = text.replace(ours, theirs)
+    for old, new in (("Expected", "expected"), ("Invalid enum", "invalid"), ("`", "")):
+        text = text.replace(old, new)
     return text
 
 
