@@ -58,8 +58,9 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
     cluster = LocalCluster(folder, [member])
     cluster.prepare(log_level="warning")
     # Only the number of entries triggers the snapshot, so that it starts after all jobs were put.
+    # A node needs free disk space for snapshot_bytes, so it cannot be arbitrarily large.
     due = jobs // PER_BATCH + 20_000
-    cluster.configure(member.name, snapshot_entries=due, snapshot_bytes=1 << 40)
+    cluster.configure(member.name, snapshot_entries=due, snapshot_bytes=1 << 30)
     try:
         await cluster.start()
         await cluster.init(within_s=READY_WITHIN_S)
