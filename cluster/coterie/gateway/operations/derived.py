@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
 
@@ -92,26 +91,36 @@ def command_maker(command: type[Command], path: str) -> Make:
     fields = msgspec.structs.fields(command)
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
-    readers = [_reader(field, hints[field.name], f"{{{field.name}}}" in path) for field in public]
+    sources = [
+        _source_of(field, hints[field.name], f"{{{field.name}}}" in path) for field in public
+    ]
 
     def make(request: ParsedRequest) -> Command:
-        return command(*[read(request) for read in readers])
+        values = []
+        for member, is_in_path, check, default in sources:
+            if member == "wait":
+                value: Any = wait_ms(request)
+            else:
+                value = request.path[member] if is_in_path else getattr(request.body, member)
+                if check is not None:
+                    is_default = value is None and default is not msgspec.NODEFAULT
+                    value = default if is_default else check(value, member)
+            values.append(value)
+        return command(*values)
 
     make.__annotations__["return"] = command  # Batches need to know it.
     return make
 
 
-def _reader(
+def _source_of(
     field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool
-) -> Callable[[ParsedRequest], Any]:
-    """Return the function that reads and checks one field of a command."""
-    name, member = field.name, field.name.removesuffix("_ms")
-    if name == "wait_ms":
-        return wait_ms
+) -> tuple[str, bool, Callable[[Any, str], Any] | None, Any]:
+    """Return the name of a field in requests, whether it is in the path, its check and its default."""
+    member = field.name.removesuffix("_ms")
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
-    check: Callable[[Any, str], Any]
-    if member != name:
+    check: Callable[[Any, str], Any] | None = None
+    if member not in {field.name, "wait"}:
         least_ms, most_ms = kind.__metadata__[0].extra["http_ms"]
         check = partial(length_ms, least_ms=least_ms, most_ms=most_ms)
     elif kind == SessionId:
@@ -121,15 +130,4 @@ def _reader(
     elif is_in_path:
         assert kind.__origin__ is int
         check = check_id
-    else:
-        return attrgetter(f"body.{name}")
-    if is_in_path:
-        return lambda request: check(request.path[name], name)
-
-    is_optional = not field.required
-
-    def read(request: ParsedRequest) -> Any:
-        value = getattr(request.body, member)
-        return field.default if value is None and is_optional else check(value, member)
-
-    return read
+    return member, is_in_path, check, field.default
