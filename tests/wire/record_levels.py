@@ -37,6 +37,11 @@ ENTRIES = 3_000
 
 DATA = Path(__file__).parents[1] / "data"
 
+# Their limits are those of connections and parsers.
+WITHOUT_COMMANDS = {
+    f"coterie.api.{name}" for name in ("channel", "cluster", "explain", "watch", "schema.durations")
+}
+
 NOT_REPLICATED = {
     "EVENTS_KEPT_MAX",
     "EXPLAINED_MAX",
@@ -154,8 +159,7 @@ def _limits(level: int) -> Iterator[str]:
 
 def _modules(package: ModuleType) -> Iterator[ModuleType]:
     for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        # Their limits are those of a connection, and of a parser.
-        if found.name not in ("coterie.api.channel", "coterie.api.schema.durations"):
+        if found.name not in WITHOUT_COMMANDS:
             yield importlib.import_module(found.name)
 
 
