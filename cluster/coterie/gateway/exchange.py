@@ -157,12 +157,16 @@ class Exchange(ABC):
     def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
         route, head, context = self._route, self._head, self._context
         names, query = self._target or route.read_target(head.path, head.query)
-        authorization = head.field(b"authorization")
+        authorization = head.field(b"authorization") if head.fields else None
         if self._is_guarded:
             access = context.node.machine.access
             self._principal = context.principals.find(access, authorization, self.connection.names)
+            self._on_identified()
         value = route.body_reader.read(body, content_type)
         return ParsedRequest(names, value, query, authorization, self._principal)
+
+    def _on_identified(self) -> None:  # noqa: B027 - optional
+        """Note that the request has a valid token."""
 
     def _authorize(self, request: ParsedRequest, command: Command | None = None) -> ParsedRequest:
         """Check the rights of the client, and return the request as the client may make it."""
@@ -179,7 +183,8 @@ class Exchange(ABC):
             key = None if command.renews else request.principal.scoped_key(key)
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
-        self._authorize(request, command)
+        if self._is_guarded:
+            self._authorize(request, command)
         if getattr(command, "wait_ms", 0) > 0:
             self._begin_wait()
         self._enter(Lane.WAIT if self.waits else route.lane)

@@ -72,6 +72,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     accepted_at: float
     deadline: float
     parks_for: float
+    waits_for_leader: bool = False
     attempts: int = 0
     sent_at: float = 0.0
     is_sent: bool = False
@@ -79,7 +80,6 @@ class PendingRequest(msgspec.Struct, eq=False):
     is_abandoned: bool = False
     is_cancelled: bool = False
     is_leaving: bool = False
-    waits_for_leader: bool = False
 
     @property
     def is_final(self) -> bool:

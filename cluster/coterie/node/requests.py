@@ -114,16 +114,9 @@ class Requests:
             )
         seq, now = pending.next_seq(), self._clock()
         applied = 0 if key is None else self._replica.machine.index
-        pending.add(
-            PendingRequest(
-                ForwardedRequest(seq, body, key, fingerprint, applied, work=command.work),
-                on_reply,
-                accepted_at=now,
-                deadline=now + timeout_ms / 1000,
-                parks_for=getattr(command, "wait_ms", 0) / 1000,
-                waits_for_leader=waits_for_leader,
-            )
-        )
+        encoded = ForwardedRequest(seq, body, key, fingerprint, applied, work=command.work)
+        deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
+        pending.add(PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader))
         if not self._new and (self._engine.can_take_entry or not self._engine.is_leader):
             self._wake()
         # Otherwise it is sent with the earlier ones, or in the round that completes the entry in progress.

@@ -29,7 +29,6 @@ from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import ABANDONED_STATUS, Exchange
 from coterie.gateway.operations.context import Context
-from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Route, Stream, Target
 from coterie.gateway.replies import Problem, Response
 from coterie.net import websocket
@@ -329,14 +328,12 @@ class ChannelExchange(Exchange):
         # The fencing token in the request.
         self._token: int | None = None
 
-    def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
-        request = super()._parse(body, content_type)
-        self.channel.is_identified |= self._is_guarded
-        self._token = getattr(request.body, "token", None)
-        return request
+    def _on_identified(self) -> None:
+        self.channel.is_identified = True
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         super()._submit(command, key, fingerprint)
+        self._token = getattr(command, "token", None)
         if command.is_urgent and not self.waits:
             self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
             self.channel.add_urgent_work(self._urgent_work)

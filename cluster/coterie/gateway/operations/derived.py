@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from types import NoneType, UnionType
-from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -91,31 +92,38 @@ def command_maker(command: type[Command], path: str) -> Make:
     fields = msgspec.structs.fields(command)
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
-    sources = [
-        _source_of(field, hints[field.name], f"{{{field.name}}}" in path) for field in public
-    ]
+    sources = [_source_of(field, hints[field.name], path) for field in public]
+    # Every body has `__class__`. It takes the positions of other values, and makes the result a tuple.
+    members = ["__class__" if one.is_in_path else one.member for one in sources]
+    read_body, count = attrgetter(*members, "__class__", "__class__"), len(members)
+    checked = [(position, *one) for position, one in enumerate(sources) if one.check is not None]
+    wait = members.index("wait") if "wait" in members else None
 
     def make(request: ParsedRequest) -> Command:
-        values = []
-        for member, is_in_path, check, default in sources:
-            if member == "wait":
-                value: Any = wait_ms(request)
-            else:
-                value = request.path[member] if is_in_path else getattr(request.body, member)
-                if check is not None:
-                    is_default = value is None and default is not msgspec.NODEFAULT
-                    value = default if is_default else check(value, member)
-            values.append(value)
+        values = [*read_body(request.body)[:count]]
+        for position, member, is_in_path, check, default in checked:
+            value = request.path[member] if is_in_path else values[position]
+            is_default = value is None and default is not msgspec.NODEFAULT
+            values[position] = default if is_default else check(value, member)
+        if wait is not None:
+            values[wait] = wait_ms(request)
         return command(*values)
 
     make.__annotations__["return"] = command  # Batches need to know it.
     return make
 
 
-def _source_of(
-    field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool
-) -> tuple[str, bool, Callable[[Any, str], Any] | None, Any]:
-    """Return the name of a field in requests, whether it is in the path, its check and its default."""
+class _Source(NamedTuple):
+    """Where a request has a field of its command, and how to check it."""
+
+    member: str
+    is_in_path: bool
+    check: Any
+    default: Any
+
+
+def _source_of(field: msgspec.structs.FieldInfo, kind: Any, path: str) -> _Source:
+    is_in_path = f"{{{field.name}}}" in path
     member = field.name.removesuffix("_ms")
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
@@ -130,4 +138,4 @@ def _source_of(
     elif is_in_path:
         assert kind.__origin__ is int
         check = check_id
-    return member, is_in_path, check, field.default
+    return _Source(member, is_in_path, check, field.default)

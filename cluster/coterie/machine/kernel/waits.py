@@ -153,6 +153,11 @@ class KeptPositions:
             if not arrivals:
                 del self._by_owner[kept.owner]
 
+    def forget_first(self, owner: Owner, now_ms: int) -> None:
+        """Drop the position that `find` returns, if there is one."""
+        if owner in self._by_owner and (kept := self.find(owner, now_ms)) is not None:
+            self.forget(kept.arrival)
+
     def forget_old(self, now_ms: int) -> None:
         """Drop expired positions, at most a fixed number per log entry."""
         if not self._by_arrival:

@@ -143,8 +143,10 @@ class Locks(Primitive):
         if refusal is not None and type(refusal) is not LockHeld:
             return refusal
         core, table, name, shared = self._core, self._table, command.name, command.shared
-        session = core.holder(command.session)
-        lock = self._by_name.get(name) or table.new(name)
+        session, lock = core.holder(command.session), self._by_name.get(name)
+        if lock is None:
+            core.kept_positions.forget_first((session.id, KIND, name), core.now_ms)
+            return table.grant(table.new(name), session, name, shared, command.note)
         own = table.own(session, name)
         if own is not None and is_enough(own, shared):
             core.granted_again(own.token)
