@@ -98,6 +98,19 @@ async def test_the_framing_of_a_chunked_body_is_limited(
         writer.transport.abort()
 
 
+@pytest.mark.parametrize(
+    "field",
+    [
+        pytest.param(b"Transfer-Encoding: ", id="no encoding"),
+        pytest.param(b"Transfer-Encoding: \r\nContent-Length: 0", id="no encoding, and a length"),
+        pytest.param(b"Content-Length: %d" % (2**64 - 1), id="the length that means none"),
+        pytest.param(b"Content-Length: " + b"0" * 5_000 + b"12", id="too many digits for int()"),
+    ],
+)
+async def test_a_request_with_an_unclear_length_is_refused(address: Address, field: bytes) -> None:
+    assert statuses(await exchange(address, POST + field + b"\r\n\r\n" + LAST)) == [400]
+
+
 async def test_extensions_and_a_trailer_are_ignored(address: Address) -> None:
     """The trailer is not a part of another request."""
     chunks = CHUNK.replace(b"\r\n", b";a=b\r\n", 1) + b"0\r\nExpect: coffee\r\n\r\n"

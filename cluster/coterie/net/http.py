@@ -40,6 +40,7 @@ _CHUNK_BYTES: Final = len(b"1\r\nx\r\n")
 _CHUNKED_STEP_BYTES: Final = 8 * 1024
 """The part of a chunked body that is parsed in one step, because each chunk takes microseconds."""
 
+_LENGTH_DIGITS_MAX: Final = 19
 _SWEEPS_PER_TIMEOUT: Final = 8
 _CLOSE_S: Final = 1.0
 _BACKLOG: Final = 1024
@@ -372,6 +373,7 @@ class Connection(web.RequestHandler):
             if head.fields.get(b"expect", b"100-continue").lower() != b"100-continue":
                 detail = "Expect: only 100-continue is supported"
                 raise HttpError(HTTPStatus.EXPECTATION_FAILED, detail)
+            _check_framing(head)
             if self._refusal is not None and not handler.is_health_check(head):
                 raise self._refusal
             response = await handler.handle(request, head, self)
@@ -659,6 +661,15 @@ class Connection(web.RequestHandler):
     def _on_write_timeout(self) -> None:
         self.is_slow = True
         self.force_close()
+
+
+def _check_framing(head: RequestHead) -> None:
+    """Refuse requests whose body aiohttp would ignore: an empty Transfer-Encoding, a length of 2**64 - 1."""
+    if head.fields.get(b"transfer-encoding", b"chunked").lower() != b"chunked":
+        raise HttpError(HTTPStatus.BAD_REQUEST, "Transfer-Encoding: only chunked is supported")
+    if len(head.fields.get(b"content-length", b"")) > _LENGTH_DIGITS_MAX:
+        detail = f"Content-Length: more than {_LENGTH_DIGITS_MAX} digits"
+        raise HttpError(HTTPStatus.BAD_REQUEST, detail)
 
 
 def _too_large(bytes_max: int) -> HttpError:
