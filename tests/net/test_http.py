@@ -150,6 +150,10 @@ async def test_requests_before_an_invalid_one_get_their_responses(address: Addre
     assert statuses(responses) in ([200] * 50 + [400], [201] * 50 + [400])
 
 
+async def test_a_target_with_an_invalid_host_closes_the_connection(address: Address) -> None:
+    assert await exchange(address, b"GET http://xn--a/livez HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+
+
 async def test_http_2_is_refused_at_once(address: Address) -> None:
     assert statuses(await exchange(address, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")) == [400]
 

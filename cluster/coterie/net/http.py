@@ -364,6 +364,14 @@ class Connection(web.RequestHandler):
 
     # ---- called by aiohttp
 
+    async def start(self) -> None:
+        """Serve the requests of this connection."""
+        try:
+            await super().start()
+        except ValueError:
+            # aiohttp cannot decode the host of an absolute target, and would leave the connection open.
+            self.force_close()
+
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         """Return the response of the handler."""
         handler, head = self._server.handler, head_of(request)
