@@ -13,6 +13,7 @@ import inspect
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
@@ -111,6 +112,34 @@ async def test_a_request_with_an_unclear_length_is_refused(address: Address, fie
     assert statuses(await exchange(address, POST + field + b"\r\n\r\n" + LAST)) == [400]
 
 
+@pytest.mark.parametrize(
+    ("start", "filler", "end"),
+    [
+        pytest.param(POST + CHUNKED, b"1\r\n \r\n", CHUNK + b"0\r\n\r\n", id="small chunks"),
+        pytest.param(b"GET /unknown?", b"a", LAST.removeprefix(b"GET /unknown"), id="a long head"),
+    ],
+)
+async def test_connections_share_the_time_for_parsing(
+    address: Address, start: bytes, filler: bytes, end: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the start of each request is parsed immediately, so many clients cannot block the loop."""
+    parse, sizes, totals = web.RequestHandler.data_received, [0], Counter[object]()
+
+    def count(connection: web.RequestHandler, data: bytes) -> None:
+        totals[connection] += len(data)
+        sizes[-1] += len(data) if totals[connection] > 4_096 else 0
+        parse(connection, data)
+
+    monkeypatch.setattr(web.RequestHandler, "data_received", count)
+    request = start + filler * (15_000 // len(filler)) + end
+    responses = asyncio.gather(*(exchange(address, request) for _ in range(20)))
+    while not responses.done():
+        sizes.append(0)
+        await asyncio.sleep(0)
+    assert {statuses(each)[0] for each in responses.result()} <= {200, 201, 404}
+    assert 0 < max(sizes) <= 32 * 1024
+
+
 async def test_extensions_and_a_trailer_are_ignored(address: Address) -> None:
     """The trailer is not a part of another request."""
     chunks = CHUNK.replace(b"\r\n", b";a=b\r\n", 1) + b"0\r\nExpect: coffee\r\n\r\n"
@@ -172,7 +201,7 @@ async def test_what_a_connection_needs_of_aiohttp() -> None:
     defined = {node.name for node in tree.body[0].body if hasattr(node, "name")}  # type: ignore[attr-defined]
     attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute))
     defined |= {node.attr for node in attributes if isinstance(node.ctx, ast.Store)}
-    overridden = {"handle_error", "finish_response", "force_close"}
+    overridden = {"start", "handle_error", "finish_response", "force_close"}
     assert (defined & set(dir(base))) - set(dir(asyncio.Protocol)) == overridden
 
 

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import re
 import ssl
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -37,8 +38,11 @@ _NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
 _CHUNK_BYTES: Final = len(b"1\r\nx\r\n")
 """The length of a chunk with one byte."""
 
-_CHUNKED_STEP_BYTES: Final = 8 * 1024
-"""The part of a chunked body that is parsed in one step, because each chunk takes microseconds."""
+_STEP_BYTES: Final = 2 * 1024
+"""The part of a head or a chunked body that is parsed in one step, because each field and each chunk takes
+microseconds. The first step runs immediately, and the others take turns with those of other connections."""
+
+_TURNS_PER_ITERATION: Final = 8
 
 _LENGTH_DIGITS_MAX: Final = 19
 _SWEEPS_PER_TIMEOUT: Final = 8
@@ -153,6 +157,7 @@ class HttpServer:
         )
         self._listening: list[asyncio.Server] = []
         self._sweeper: asyncio.Task[None] | None = None
+        self._turns: deque[Callable[[], None]] = deque()
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -177,6 +182,19 @@ class HttpServer:
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
         return Connection(self, self._web)
+
+    def take_turn(self, step: Callable[[], None]) -> None:
+        """Call `step` in a later loop iteration. Each iteration runs only a few steps, the oldest first."""
+        if not self._turns:
+            asyncio.get_running_loop().call_soon(self._run_turns)
+        self._turns.append(step)
+
+    def _run_turns(self) -> None:
+        loop, turns = asyncio.get_running_loop(), self._turns
+        for _ in range(min(len(turns), _TURNS_PER_ITERATION)):
+            loop.call_soon(turns.popleft())
+        if turns:
+            loop.call_soon(self._run_turns)
 
     async def wait_for_new_clients(self, within_s: float) -> None:
         """Wait until the clients that have just connected have sent a request.
@@ -533,28 +551,29 @@ class Connection(web.RequestHandler):
     # ---- passing data to aiohttp
 
     def _pass_data_soon(self) -> None:
-        """Continue in the next loop iteration, so that this client does not delay others."""
+        """Continue in a later loop iteration, so that this client does not delay others."""
 
         def step() -> None:
             self._is_scheduled = False
-            self._pass_data()
+            self._pass_data(has_turn=True)
 
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._event_loop.call_soon(step)
+            self._server.take_turn(step)
 
-    def _pass_data(self) -> None:
+    def _pass_data(self, *, has_turn: bool = False) -> None:
         if self._is_ending:
             return
+        step_bytes = _STEP_BYTES if has_turn else max(_STEP_BYTES - self._passed_bytes, 0)
         if self._body is not None:
-            needs_data = self._pass_body(self._body)
+            needs_data = self._pass_body(self._body, step_bytes)
         else:
-            needs_data = not self._is_busy and self._pass_head()
+            needs_data = not self._is_busy and self._pass_head(step_bytes)
         if needs_data and self._is_half_closed:
             self.force_close()
         self._limit_buffer()
 
-    def _pass_head(self) -> bool:
+    def _pass_head(self, step_bytes: int) -> bool:
         """Pass data up to the end of a head; return whether the client must send more."""
         unread, limits, settings = self._unread, self._server.limits, self._server.settings
         bytes_max = settings.head_bytes_max
@@ -568,10 +587,14 @@ class Connection(web.RequestHandler):
                 # No head can continue like this, so aiohttp calls `handle_error`.
                 super().data_received(b"\0" + _HEAD_END)
                 break
+            if not step_bytes:
+                self._pass_data_soon()
+                break
             before = self._passed_end
-            end = (before + unread if before else unread).find(_HEAD_END)
-            size = len(unread) if end < 0 else end + len(_HEAD_END) - len(before)
+            end = (before + unread[:step_bytes]).find(_HEAD_END)
+            size = step_bytes if end < 0 else end + len(_HEAD_END) - len(before)
             data = self._take(min(size, bytes_max - self._passed_bytes))
+            step_bytes -= len(data)
             if self._encodes_line:
                 line, newline, rest = data.partition(b"\n")
                 data = _NOT_ASCII.sub(lambda byte: b"%%%02X" % ord(byte[0]), line) + newline + rest
@@ -587,13 +610,13 @@ class Connection(web.RequestHandler):
                 self.first_request.set_result(None)
         elif self._passed_bytes:
             limits.begin_head(self)
-        return not self._is_busy
+        return not self._is_busy and not unread
 
-    def _pass_body(self, body: StreamReader) -> bool:
+    def _pass_body(self, body: StreamReader, step_bytes: int) -> bool:
         """Pass data up to the end of a body; return whether the client must send more."""
         left = self._body_bytes_left
         if self._unread and not body.is_eof():
-            data = self._take(min(left, _CHUNKED_STEP_BYTES) if self._is_chunked else left)
+            data = self._take(min(left, step_bytes) if self._is_chunked else left)
             left = self._body_bytes_left = left - len(data)
             super().data_received(data)
         if body.is_eof():
