@@ -113,21 +113,28 @@ async def test_a_request_with_an_unclear_length_is_refused(address: Address, fie
 
 
 @pytest.mark.parametrize(
-    ("start", "filler", "end"),
+    ("start", "filler", "end", "first_bytes"),
     [
-        pytest.param(POST + CHUNKED, b"1\r\n \r\n", CHUNK + b"0\r\n\r\n", id="small chunks"),
-        pytest.param(b"GET /unknown?", b"a", LAST.removeprefix(b"GET /unknown"), id="a long head"),
+        pytest.param(POST + CHUNKED, b"1\r\n \r\n", CHUNK + b"0\r\n\r\n", 100, id="small chunks"),
+        pytest.param(
+            b"GET /unknown?", b"a", LAST.removeprefix(b"GET /unknown"), 2_048, id="a long head"
+        ),
     ],
 )
 async def test_connections_share_the_time_for_parsing(
-    address: Address, start: bytes, filler: bytes, end: bytes, monkeypatch: pytest.MonkeyPatch
+    address: Address,
+    start: bytes,
+    filler: bytes,
+    end: bytes,
+    first_bytes: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Only the start of each request is parsed immediately, so many clients cannot block the loop."""
+    """Only the start of each head is parsed immediately, so many clients cannot block the loop."""
     parse, sizes, totals = web.RequestHandler.data_received, [0], Counter[object]()
 
     def count(connection: web.RequestHandler, data: bytes) -> None:
         totals[connection] += len(data)
-        sizes[-1] += len(data) if totals[connection] > 4_096 else 0
+        sizes[-1] += len(data) if totals[connection] > first_bytes else 0
         parse(connection, data)
 
     monkeypatch.setattr(web.RequestHandler, "data_received", count)
@@ -181,6 +188,11 @@ async def test_requests_before_an_invalid_one_get_their_responses(address: Addre
 
 async def test_a_target_with_an_invalid_host_closes_the_connection(address: Address) -> None:
     assert await exchange(address, b"GET http://xn--a/livez HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+
+
+async def test_only_a_few_empty_lines_are_ignored(address: Address) -> None:
+    assert statuses(await exchange(address, b"\r\n" * 10 + LAST)) == [404]
+    assert await exchange(address, b"\r\n" * 2_000 + LAST) == b""
 
 
 async def test_http_2_is_refused_at_once(address: Address) -> None:

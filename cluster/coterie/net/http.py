@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import ssl
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final, Protocol, cast
+from urllib.parse import quote_from_bytes
 
 import msgspec
 import structlog
@@ -34,13 +34,13 @@ UNREAD_BYTES_MAX: Final = 64 * 1024
 read."""
 
 _HEAD_END: Final = b"\r\n\r\n"
-_NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
+_ASCII: Final = bytes(range(128))
 _CHUNK_BYTES: Final = len(b"1\r\nx\r\n")
 """The length of a chunk with one byte."""
 
 _STEP_BYTES: Final = 2 * 1024
 """The part of a head or a chunked body that is parsed in one step, because each field and each chunk takes
-microseconds. The first step runs immediately, and the others take turns with those of other connections."""
+microseconds. The first step of a head runs immediately; all others take turns with other connections."""
 
 _TURNS_PER_ITERATION: Final = 8
 
@@ -564,10 +564,10 @@ class Connection(web.RequestHandler):
     def _pass_data(self, *, has_turn: bool = False) -> None:
         if self._is_ending:
             return
-        step_bytes = _STEP_BYTES if has_turn else max(_STEP_BYTES - self._passed_bytes, 0)
         if self._body is not None:
-            needs_data = self._pass_body(self._body, step_bytes)
+            needs_data = self._pass_body(self._body, _STEP_BYTES if has_turn else 0)
         else:
+            step_bytes = _STEP_BYTES if has_turn else max(_STEP_BYTES - self._passed_bytes, 0)
             needs_data = not self._is_busy and self._pass_head(step_bytes)
         if needs_data and self._is_half_closed:
             self.force_close()
@@ -579,7 +579,11 @@ class Connection(web.RequestHandler):
         bytes_max = settings.head_bytes_max
         if not self._passed_bytes and unread.startswith((b"\r", b"\n")):
             # RFC 9112, section 2.2: empty lines before a request are ignored.
-            unread[:] = unread.lstrip(b"\r\n")
+            start = unread[:_STEP_BYTES]
+            if (size := len(start) - len(start.lstrip(b"\r\n"))) == _STEP_BYTES:
+                self.force_close()  # Otherwise, there would be no limit for them.
+                return False
+            del unread[:size]
         while unread and not self._has_parsed():
             if self._passed_bytes >= bytes_max:
                 detail = f"head: longer than {bytes_max} bytes"
@@ -597,7 +601,7 @@ class Connection(web.RequestHandler):
             step_bytes -= len(data)
             if self._encodes_line:
                 line, newline, rest = data.partition(b"\n")
-                data = _NOT_ASCII.sub(lambda byte: b"%%%02X" % ord(byte[0]), line) + newline + rest
+                data = quote_from_bytes(line, _ASCII).encode() + newline + rest
                 self._encodes_line = not newline
             super().data_received(data)
             self._passed_end = (before + data[-3:])[-3:]
