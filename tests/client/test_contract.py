@@ -134,6 +134,14 @@ def test_members_and_values_of_a_newer_node_are_accepted() -> None:
         put["new"]
 
 
+def test_a_result_can_be_read_like_the_dicts_of_release_0_2_0() -> None:
+    body = {"job": 1, "tube": "mail", "state": "ready"}
+    put = decoded(body)
+    assert ("job" in put, "new" in put) == (True, False)
+    assert (put.get("job"), put.get("new"), put.get("new", 2)) == (1, None, 2)
+    assert dict(put) == body
+
+
 def test_a_missing_member_is_an_indefinite_error() -> None:
     with pytest.raises(Indefinite, match="invalid JobPut"):
         decoded({"job": 1})

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
@@ -109,6 +109,17 @@ class Result(msgspec.Struct, frozen=True):
         if name not in self.__struct_fields__:
             raise KeyError(name)
         return getattr(self, name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.__struct_fields__)
+
+    def keys(self) -> tuple[str, ...]:
+        """Return the names of the members, so that `dict(result)` works."""
+        return self.__struct_fields__
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """Return a member, or `default` if there is none with this name."""
+        return getattr(self, name) if name in self.__struct_fields__ else default
 
 
 class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
