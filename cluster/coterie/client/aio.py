@@ -613,7 +613,7 @@ class Client:
         """Send any request, and repeat it after failures if that is safe.
 
         Args:
-            request: the request, such as `Request("GET", path_of("locks", "orders"))`.
+            request: the request, such as `Request("GET", "/v1/locks/orders")`.
             timeout_ms: time limit of the whole call, without the request's own `wait_ms`.
             policy: retry policy of this call, instead of the client's.
 
