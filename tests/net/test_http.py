@@ -13,6 +13,7 @@ import inspect
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
@@ -98,6 +99,54 @@ async def test_the_framing_of_a_chunked_body_is_limited(
         writer.transport.abort()
 
 
+@pytest.mark.parametrize(
+    "field",
+    [
+        pytest.param(b"Transfer-Encoding: ", id="no encoding"),
+        pytest.param(b"Transfer-Encoding: \r\nContent-Length: 0", id="no encoding, and a length"),
+        pytest.param(b"Content-Length: %d" % (2**64 - 1), id="the length that means none"),
+        pytest.param(b"Content-Length: " + b"0" * 5_000 + b"12", id="too many digits for int()"),
+    ],
+)
+async def test_a_request_with_an_unclear_length_is_refused(address: Address, field: bytes) -> None:
+    assert statuses(await exchange(address, POST + field + b"\r\n\r\n" + LAST)) == [400]
+
+
+@pytest.mark.parametrize(
+    ("start", "filler", "end", "first_bytes"),
+    [
+        pytest.param(POST + CHUNKED, b"1\r\n \r\n", CHUNK + b"0\r\n\r\n", 100, id="small chunks"),
+        pytest.param(
+            b"GET /unknown?", b"a", LAST.removeprefix(b"GET /unknown"), 2_048, id="a long head"
+        ),
+    ],
+)
+async def test_connections_share_the_time_for_parsing(
+    address: Address,
+    start: bytes,
+    filler: bytes,
+    end: bytes,
+    first_bytes: int,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only the start of each head is parsed immediately, so many clients cannot block the loop."""
+    parse, sizes, totals = web.RequestHandler.data_received, [0], Counter[object]()
+
+    def count(connection: web.RequestHandler, data: bytes) -> None:
+        totals[connection] += len(data)
+        sizes[-1] += len(data) if totals[connection] > first_bytes else 0
+        parse(connection, data)
+
+    monkeypatch.setattr(web.RequestHandler, "data_received", count)
+    request = start + filler * (15_000 // len(filler)) + end
+    responses = asyncio.gather(*(exchange(address, request) for _ in range(20)))
+    while not responses.done():
+        sizes.append(0)
+        await asyncio.sleep(0)
+    assert {statuses(each)[0] for each in responses.result()} <= {200, 201, 404}
+    assert 0 < max(sizes) <= 32 * 1024
+
+
 async def test_extensions_and_a_trailer_are_ignored(address: Address) -> None:
     """The trailer is not a part of another request."""
     chunks = CHUNK.replace(b"\r\n", b";a=b\r\n", 1) + b"0\r\nExpect: coffee\r\n\r\n"
@@ -137,6 +186,15 @@ async def test_requests_before_an_invalid_one_get_their_responses(address: Addre
     assert statuses(responses) in ([200] * 50 + [400], [201] * 50 + [400])
 
 
+async def test_a_target_with_an_invalid_host_closes_the_connection(address: Address) -> None:
+    assert await exchange(address, b"GET http://xn--a/livez HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+
+
+async def test_only_a_few_empty_lines_are_ignored(address: Address) -> None:
+    assert statuses(await exchange(address, b"\r\n" * 10 + LAST)) == [404]
+    assert await exchange(address, b"\r\n" * 2_000 + LAST) == b""
+
+
 async def test_http_2_is_refused_at_once(address: Address) -> None:
     assert statuses(await exchange(address, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")) == [400]
 
@@ -155,7 +213,7 @@ async def test_what_a_connection_needs_of_aiohttp() -> None:
     defined = {node.name for node in tree.body[0].body if hasattr(node, "name")}  # type: ignore[attr-defined]
     attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute))
     defined |= {node.attr for node in attributes if isinstance(node.ctx, ast.Store)}
-    overridden = {"handle_error", "finish_response", "force_close"}
+    overridden = {"start", "handle_error", "finish_response", "force_close"}
     assert (defined & set(dir(base))) - set(dir(asyncio.Protocol)) == overridden
 
 
