@@ -20,10 +20,12 @@ from msgspec.structs import replace
 from coterie.replication import engine as engine_module
 from coterie.replication.engine import Engine
 from coterie.replication.guard import NormalisedAppend, ReadIndex, normalise
+from coterie.storage import copies
 from coterie.storage import disk as disk_module
 from coterie.storage import journal as journal_module
 from coterie.storage import snapshots as snapshots_module
 from coterie.storage.disk import DiskFailed, OsDisk
+from coterie.storage.identity import Identity
 from coterie.storage.journal import Journal
 from coterie.wire.frames import (
     Append,
@@ -73,6 +75,9 @@ def _hard_state_not_loaded() -> Off:
             refuse(self, reason)
 
     return together(
+        # Otherwise the node would first stop as an old copy, because its term has gone back.
+        replaced(copies, is_old_copy=lambda *_: False),
+        replaced(Identity, check_not_a_copy=lambda _: None),
         replaced(Engine, _recover=forgetful),
         replaced(journal_module._Replay, _refuse=lenient),
     )
@@ -774,6 +779,7 @@ PLANTS: Final = (
         _snapshots_not_verified,
         Simulated(
             frozenset({"a node can restart", "equal states", "state machine safety"}),
+            budget=40,
             faults={"flip": 40},
             settings={"snapshot_entries": 10},
         ),
