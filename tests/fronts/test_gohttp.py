@@ -729,7 +729,7 @@ async def test_a_head_may_have_one_mib(more: bytes) -> None:
         for _ in range(3):
             writer.write(data)
             assert (await reader.readuntil(b"/x")).startswith(b"HTTP/1.1 200 ")
-        writer.write(b"GET /" + b"a" * 900_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
+        writer.write(b"GET /" + b"a" * 60_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await reader.readuntil(b"aaa")).startswith(b"HTTP/1.1 200 ")
 
 
@@ -824,3 +824,11 @@ async def test_random_data_does_not_stop_the_server() -> None:
         async with _dialled(server) as (reader, writer):
             writer.write(_get("/after"))
             assert (await reader.readuntil(b"/after")).startswith(b"HTTP/1.1 200 ")
+
+
+@pytest.mark.parametrize("start", [b"/", b"/?"])
+async def test_a_very_long_target_is_refused(start: bytes) -> None:
+    """Decoding a megabyte of escapes takes so long that a few clients could depose the leader."""
+    async with _serving(_echo) as server, _dialled(server) as (reader, writer):
+        writer.write(b"GET %b%b HTTP/1.1\r\nHost: x\r\n\r\n" % (start, b"%41" * 22_000))
+        assert (await reader.readline()).startswith(b"HTTP/1.1 414 ")

@@ -7,7 +7,7 @@ from coterie.client.fifos import Fifo, Turn
 from coterie.client.jobs import Job, Moment, Tube
 from coterie.client.leases.held import State
 from coterie.client.leases.keepalives import RenewedSession
-from coterie.client.leases.lease import Lease, LeaseState
+from coterie.client.leases.lease import Lease, LeaseState, Renewal
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession
 from coterie.client.locks import Candidacy, Lock, Locks
@@ -52,6 +52,7 @@ __all__ = [
     "Place",
     "Policy",
     "Pool",
+    "Renewal",
     "RenewedSession",
     "Request",
     "Resource",

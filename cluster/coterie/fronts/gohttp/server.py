@@ -39,6 +39,9 @@ HEAD_BYTES_MAX: Final = 1024 * 1024 + 4096
 HEAD_LINES_MAX: Final = 1024
 _NEVER_S: Final = 10 * 365 * 86_400.0
 
+TARGET_BYTES_MAX: Final = 64 * 1024
+"""Go allows a megabyte, but decoding it would block the node for 0.1 s."""
+
 TOO_LARGE: Final = error_response(
     "http: request body too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE
 )
@@ -169,6 +172,8 @@ class GoServer:
             self.in_progress -= 1
 
     async def _respond(self, head: RequestHead, peer: str, body: bytes) -> GoResponse:
+        if len(head.path) + len(head.query) > TARGET_BYTES_MAX:
+            raise HttpError(HTTPStatus.REQUEST_URI_TOO_LONG, "the target is too long")
         if reason := self._refusal(head):
             return error_response(reason, HTTPStatus.FORBIDDEN)
         if head.path == "*" and head.method == "OPTIONS":
