@@ -291,13 +291,14 @@ async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize("status", [301, 302, 307, 308])
 async def test_a_redirect_is_not_followed(status: int) -> None:
     """Nodes send none, and its target is not an endpoint of the client."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    once = Policy(attempts_max=1)
+    async with ProxiedNode() as server, Client(server.endpoint, policy=once) as client:
 
         async def gate(path: str) -> web.Response | None:
             return web.Response(status=status, headers={"Location": path})
 
         server.gate = gate
-        with pytest.raises(Refused, match=str(status)):
+        with pytest.raises(Definite, match=str(status)):
             await client.cluster()
     assert len(server.seen) == 1
 

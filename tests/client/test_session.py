@@ -207,7 +207,7 @@ async def test_an_acquire_with_an_unknown_outcome_releases_its_grant(
             asked += 1
             if asked == 1:
                 server.hold("orders", session.id)
-                return web.Response(status=500)
+                return problem("internal", definite=False)
             if asked < 4:
                 return web.Response(status=404)
         return None

@@ -434,8 +434,7 @@ class Client:
         request = operations.acquire_lock(
             name, session=session, wait_ms=wait_ms, mode=mode, priority=priority or None
         )
-        call = self._connection.long_poll if wait_ms else self._connection.call
-        return request.decode(await call(request, timeout_ms=timeout_ms))
+        return await self._connection.send(request, timeout_ms=timeout_ms)
 
     async def release(
         self, session: str, name: str, token: int, *, timeout_ms: int | None = None

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, wait_ms_of
 from coterie.client.leases.grants import NOT_HELD, HeldBySession
 from coterie.client.leases.held import Grant
 from coterie.client.leases.renewer import OnState
@@ -14,7 +14,6 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import BarrierLeft
-from coterie.client.rpc.retry import POLL_MS_MAX
 from coterie.errors import Refused
 
 
@@ -64,31 +63,20 @@ class Barrier(HeldBySession):
 
     async def _finish(self, wait: Length) -> int:
         grant = self._current_grant()
-        until_ms = self._connection.clock() + ms_of(wait, "wait")
-        remaining = None
-        while remaining != 0:
-            left_ms = max(0, until_ms - self._connection.clock())
-            wait_ms = min(left_ms, POLL_MS_MAX)
-            self._is_finishing = True
-            try:
-                remaining = (
-                    await self._connection.send(self._release_request(grant, wait_ms))
-                ).remaining
-            except Refused as error:
-                if remaining is None and error.code in NOT_HELD:
-                    self._lose(error.detail)
-                    raise self._loss() from error
-                if error.code != "not_holder":
-                    raise
-                # All have left since the last request.
-                remaining = 0
-            finally:
-                self._is_finishing = False
-            self._finished = grant
-            if left_ms <= wait_ms:
-                break
+        request = self._release_request(grant, wait_ms_of(wait))
+        self._is_finishing = True
+        try:
+            remaining = (await self._connection.send(request)).remaining
+        except Refused as error:
+            if error.code not in NOT_HELD:
+                raise
+            self._lose(error.detail)
+            raise self._loss() from error
+        finally:
+            self._is_finishing = False
+        self._finished = grant
         await self._release()
-        return int(remaining or 0)
+        return remaining
 
     def _compare(self, grant: Grant, units: Mapping[int, int]) -> None:
         # The grant ends with the round, and a read can show this before `finish` has its response.

@@ -13,17 +13,15 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, ms_of, wait_ms_of
 from coterie.client.leases.held import Acquirable, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
-from coterie.client.refusals import NotYourTurn
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.client.rpc.retry import POLL_MS_MAX, is_refused
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.
@@ -183,7 +181,7 @@ class Turn(Acquirable):
     async def _acquire(self, wait: Length | None) -> int:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
         wait = self._wait if wait is None else wait
-        until_ms = None if wait is None else self._connection.clock() + ms_of(wait, "wait")
+        wait_ms = wait_ms_of("forever" if wait is None else wait)
         request = operations.join_fifo(self.name)
         try:
             self.ticket = (await self._connection.send(request)).ticket
@@ -192,7 +190,9 @@ class Turn(Acquirable):
             self._connection.in_background(self._leave_unknown(request))
             raise
         try:
-            token = await self._accept(until_ms)
+            # Repeating the request returns the same turn.
+            accept = operations.await_turn(self.name, self.ticket, wait_ms=wait_ms).without_key()
+            token = (await self._connection.send(accept)).token
             lease = await self._lease()
         except BaseException:
             self._connection.in_background(self._leave_queue(self.ticket))
@@ -234,22 +234,6 @@ class Turn(Acquirable):
         if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
             detail = f'turn in fifo "{self.name}" was over: {refusal.detail}'
             raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
-
-    async def _accept(self, until_ms: int | None) -> int:
-        """Wait for the turn, and return its fencing token."""
-        while True:
-            left_ms = POLL_MS_MAX
-            if until_ms is not None:
-                left_ms = min(left_ms, max(0, until_ms - self._connection.clock()))
-            # Repeating the request returns the same turn.
-            request = operations.await_turn(self.name, self.ticket, wait_ms=left_ms).without_key()
-            try:
-                return (await self._connection.send(request)).token
-            except Refused as error:
-                is_late = until_ms is not None and self._connection.clock() >= until_ms
-                if error.code == "withdrawn" or (isinstance(error, NotYourTurn) and not is_late):
-                    continue
-                raise
 
     async def _lease(self) -> Lease:
         """Read the remaining time of the turn, which has started while the client waited."""
@@ -301,7 +285,7 @@ def _checking(turn: Turn) -> Callable[[int], Awaitable[Renewal]]:
         try:
             await connection.call(request, timeout_ms=timeout_ms)
         except CoterieError as error:
-            if is_refused(error) and error.code in TURN_ENDED:
+            if isinstance(error, Refused) and error.code in TURN_ENDED:
                 raise
         # It does not extend the turn.
         return Renewal(expires_in_ms=0, sent_ms=connection.clock())

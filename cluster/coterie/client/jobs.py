@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, ClassVar, Self, TypeAlias
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, ms_of, wait_ms_of
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
@@ -402,7 +402,7 @@ async def reserve(
 ) -> list[Job]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`."""
     request = operations.reserve_from_tubes(
-        tubes=list(tubes), limit=limit, wait_ms=ms_of(wait, "wait")
+        tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait)
     )
     try:
         response = await connection.long_poll(

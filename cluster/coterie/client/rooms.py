@@ -11,7 +11,7 @@ import asyncio
 
 import msgspec
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, ms_of, wait_ms_of
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import NotYourTurn
 from coterie.client.rpc import operations
@@ -142,7 +142,12 @@ class Place:
             >>> await room.place(cookie).status()
             PlaceView(position=1, ...)
         """
-        request = msgspec.structs.replace(operations.get_place(self._room), bearer=self.token)
+        return await self._status(0)
+
+    async def _status(self, left_ms: int) -> PlaceView:
+        """Read the status, and retry for the rest of a wait."""
+        request = operations.get_place(self._room)
+        request = msgspec.structs.replace(request, bearer=self.token, later_ms=max(0, left_ms))
         self.standing = await self._connection.send(request)
         return self.standing
 
@@ -161,18 +166,14 @@ class Place:
             PlaceView(position=1, status='active', ahead=0, eta_ms=0)
         """
         clock = self._connection.clock
-        until_ms = None if wait is None else clock() + ms_of(wait, "wait")
-        while (place := await self.status()).status == "waiting":
-            pause_ms = min(max(place.eta_ms, PAUSE_MS_MIN), PAUSE_MS_MAX)
-            if until_ms is not None:
-                left_ms = until_ms - clock()
-                if left_ms <= 0:
-                    raise NotYourTurn(
-                        f'{place.ahead} ahead in room "{self._room}"',
-                        reason={"name": self._room, **msgspec.structs.asdict(place)},
-                    )
-                pause_ms = min(pause_ms, left_ms)
-            await asyncio.sleep(pause_ms / 1_000)
+        until_ms = clock() + wait_ms_of("forever" if wait is None else wait)
+        while (place := await self._status(until_ms - clock())).status == "waiting":
+            if (left_ms := until_ms - clock()) <= 0:
+                raise NotYourTurn(
+                    f'{place.ahead} ahead in room "{self._room}"',
+                    reason={"name": self._room, **msgspec.structs.asdict(place)},
+                )
+            await asyncio.sleep(min(max(place.eta_ms, PAUSE_MS_MIN), PAUSE_MS_MAX, left_ms) / 1_000)
         if place.status != "active":
             detail = f'place {place.position} in room "{self._room}" has expired'
             raise LockLost(detail, kind="place", name=self._room)

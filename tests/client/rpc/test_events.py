@@ -12,9 +12,9 @@ from coterie.client.aio import Client
 from coterie.client.refusals import BadRequest
 from coterie.client.rpc.events import Event, EventStream, Resync
 from coterie.client.rpc.retry import Policy
-from coterie.errors import Refused
 from coterie.gateway.events.matching import message
 from coterie.gateway.events.watchers import GOODBYE
+from tests.polling import until
 
 
 def reported(index: int, seq: int = 0, *, is_last: bool = True) -> bytes:
@@ -226,25 +226,26 @@ async def test_an_invalid_watch_raises_an_error() -> None:
     assert caught.value.field == "prefix"
 
 
-async def test_a_watch_does_not_follow_redirects() -> None:
+async def test_a_watch_does_not_follow_redirects(caplog: pytest.LogCaptureFixture) -> None:
     """Nodes send none, and its target is not an endpoint of the client."""
-    asked = 0
+    asked: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        nonlocal asked
-        asked += 1
-        await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"HTTP/1.1 302 x\r\nLocation: /v1/watch\r\nContent-Length: 0\r\n\r\n")
+        asked.append((await reader.readuntil(b"\r\n\r\n")).split()[1])
+        writer.write(b"HTTP/1.1 302 x\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n")
         writer.close()
         await writer.wait_closed()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
     async with Client(f"{host}:{port}") as client:
-        with pytest.raises(Refused, match="302"):
-            await anext(client.watch())
+        watching = asyncio.create_task(anext(client.watch()))
+        await until(lambda: "302" in caplog.text and len(asked) > 1)
+        watching.cancel()
+        await asyncio.wait({watching})
     server.close()
-    assert asked == 1
+    assert set(asked) == {b"/v1/watch"}
+    assert caplog.text.count("cannot watch") == 1
 
 
 async def test_a_watch_ends_with_its_client() -> None:

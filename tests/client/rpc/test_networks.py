@@ -10,10 +10,8 @@ from typing import Any
 
 import pytest
 
-from coterie.client import fifos
 from coterie.client.aio import Client
-from coterie.client.leases import grants
-from coterie.client.rpc import channel, retry, transport
+from coterie.client.rpc import channel, polls, retry, transport
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
@@ -90,7 +88,7 @@ async def test_a_job_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next request has the same key, and gets the same job."""
-    monkeypatch.setattr(retry, "POLL_MS_MAX", 100)
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 100)
     waiting = asyncio.create_task(far.tube("mail").reserve(wait="1h"))
     await until(lambda: node.parked == 1)
     proxy.forget()
@@ -105,7 +103,7 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Turns belong to no session, so no renewal reports them."""
-    monkeypatch.setattr(fifos, "POLL_MS_MAX", 100)
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 100)
     await near.fifo("checkout").create()
     async with near.fifo("checkout").turn() as turn:
         waiting = asyncio.create_task(far.fifo("checkout").turn().acquire())
@@ -120,7 +118,7 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
     node: LocalNode, near: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Load balancers would close a longer one."""
-    monkeypatch.setattr(grants, "POLL_MS_MAX", 5_000)
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 5_000)
 
     def session() -> Session:
         return near.session(ttl="10m")

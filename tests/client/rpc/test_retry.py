@@ -208,7 +208,7 @@ class TestOverdue:
         call = begun()[0].call
         second = call.resumed(300)
         assert isinstance(second, Send)
-        strange = error_in(call.answered(second, 404, {}, b"<html>", 310))
+        strange = error_in(call.answered(second, 400, {}, problem("bad_request"), 310))
         assert not strange.definite
 
     @pytest.mark.parametrize(
@@ -378,12 +378,13 @@ class TestDefiniteErrors:
         """The first attempt may have reached a node."""
         call, _ = begun()
         call.failed("lost", "reset", 1)
-        error = error_in(call.answered(status, {}, b"<html>", 2))
+        assert isinstance(call.answered(status, {}, b"<html>", 2), Send)
+        error = error_in(call.answered(status, {}, b"<html>", 10_000))
         assert isinstance(error, Timeout)
         assert f"responded with {status}" in error.detail
         # Without an earlier attempt, the refusal is definite.
         call, _ = begun()
-        assert error_in(call.answered(status, {}, b"<html>", 1)).definite
+        assert error_in(call.answered(status, {}, b"<html>", 10_000)).definite
 
     @pytest.mark.parametrize("request_", [WRITE, KEYLESS])
     @pytest.mark.parametrize("code", ["no_leader", "shutting_down", "overloaded", "not_ready"])
@@ -433,9 +434,9 @@ class TestDefiniteErrors:
         assert not error_of(502, None, "http://a:1").definite
         assert not error_of(408, None, "http://a:1").definite
         refused = error_of(404, None, "http://a:1")
-        assert isinstance(refused, Refused)
-        assert (refused.definite, refused.code) == (True, "http_404")
-        for body in (b"<html>", b'{"message":"caf\xe9"}', b'{"code":7}'):
+        assert not isinstance(refused, Refused)
+        assert (refused.definite, refused.retryable, refused.code) == (True, True, "http_404")
+        for body in (b"<html>", b'{"message":"caf\xe9"}', b'{"code":7}', b'{"code":"NotFound"}'):
             assert problem_in(body) is None
 
 
@@ -520,13 +521,11 @@ def test_a_call_ends_with_the_right_error(
             unsure = b'"definite": false' in detail
             is_refusal = 400 <= what < 500 and what != 408 and not unsure
             is_strangers = b'"code"' not in detail
-            was_open = is_open
             is_open = is_open or not (is_refusal or sure or what < 300)
             end = call.answered(what, {}, detail, now_ms)
-            if is_refusal:
+            if is_refusal and not is_strangers:
                 assert isinstance(end, Failed)
-                is_settled = not (was_open and is_strangers and request is not READ)
-                assert end.error.definite is is_settled
+                assert end.error.definite
                 return
         if isinstance(end, Pause):
             assert end.pause_ms is not None

@@ -67,6 +67,11 @@ def ms_of(length: Length, name: str = "", *, least_ms: int = 0, most_ms: int = M
     return ms
 
 
+def wait_ms_of(wait: Length, name: str = "wait") -> int:
+    """Convert the wait of a client to milliseconds: a duration, or "forever"."""
+    return MS_MAX if wait == "forever" else ms_of(wait, name)
+
+
 def spell(ms: int) -> str:
     """Return a duration as text in its largest exact unit, such as `90s`."""
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)):

@@ -9,25 +9,20 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 import click
-import msgspec
 
-from coterie.api.schema.durations import roughly
+from coterie.api.schema.durations import MS_MAX, roughly
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.rendering import cell
 from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.requests import Request, new_key
-from coterie.client.rpc.retry import POLL_MS_MAX
-from coterie.errors import CoterieError, Indefinite, Refused
+from coterie.client.rpc.requests import Request
+from coterie.errors import CoterieError, Indefinite
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
 
 LISTED_MAX = 10
-
-_ENDED = frozenset({"stale_token", "session_expired"})
-"""Refusals that show that a revoked grant or session has ended."""
 
 
 def only_your_own(command: str) -> str:
@@ -61,9 +56,9 @@ def revoke_verb(kind: str, *parameters: CliParameter, name: str = "revoke", **mo
 
 def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     """Revoke, print the holders, and wait until their grants have ended."""
-    body = dict(request.body or {})
-    until_ms = None if body.pop("wait", None) is None else now_ms() + request.wait_ms
-    status = client.call(msgspec.structs.replace(request, body=body, wait_ms=0)).body
+    body = request.body or {}
+    until_ms = now_ms() + request.wait_ms if "wait" in body else None
+    status = client.call(request.with_wait(0)).body
     command, holders = click.get_current_context().command_path, status["holders"]
     if not holders:
         name = unquote(request.path.split("/")[3])
@@ -77,29 +72,13 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
         echo_err(f"  session {_with_name(client, holder['session'])} {what}")
     if len(holders) > LISTED_MAX:
         echo_err(f"  … and {len(holders) - LISTED_MAX} more")
-    # Without a token, a further request could revoke the grant of the next holder.
-    bodies = [{} if kind == "session" else {"token": holder["token"]} for holder in holders]
-    left = [_wait(client, request.path, each, until_ms) for each in bodies]
-    left_ms = [ms for ms in left if ms is not None]
-    return status | {"ended": not left_ms, "ends_within_ms": max(left_ms, default=0)}
-
-
-def _wait(client: BlockingClient, path: str, body: FieldValues, until_ms: int | None) -> int | None:
-    """Wait for the end of a revoked grant; return None, or its remaining time at the deadline."""
-    while True:
-        left_ms = POLL_MS_MAX + 1 if until_ms is None else max(0, until_ms - now_ms())
-        wait_ms = min(left_ms, POLL_MS_MAX)
-        try:
-            status = client.call(Request("POST", path, body, key=new_key(), wait_ms=wait_ms)).body
-        except CoterieError as error:
-            if isinstance(error, Refused) and error.code in _ENDED:
-                return None
-            # A definite error would invite a repeat without the key, which could hit the next holder.
-            raise Indefinite(f"cannot wait for the end: {error.detail}", code=error.code) from error
-        if status["ended"]:
-            return None
-        if wait_ms == left_ms:
-            return int(status["ends_within_ms"])
+    # With the same key, the cluster reports on the same grants.
+    rest = request.with_wait(MS_MAX if until_ms is None else max(0, until_ms - now_ms()))
+    try:
+        return client.call(rest).body if rest.wait_ms else status
+    except CoterieError as error:
+        # A definite error would invite a repeat without the key, which could hit the next holder.
+        raise Indefinite(f"cannot wait for the end: {error.detail}", code=error.code) from error
 
 
 def _with_name(client: BlockingClient, session: str) -> str:

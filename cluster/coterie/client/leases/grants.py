@@ -10,13 +10,13 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, wait_ms_of
 from coterie.client.leases.held import Acquirable, Grant
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, LocalLock, SessionLease
-from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
+from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.retry import POLL_MS_MAX, ClientClosed, is_refused
+from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 T = TypeVar("T")
@@ -40,7 +40,7 @@ class HeldBySession(Acquirable):
         super().__init__(name, on_state=on_state)
         self._session = session
         self._connection = session.connection
-        self._wait_ms = ms_of(wait, "wait")
+        self._wait_ms = wait_ms_of(wait)
 
     def _clear(self) -> None:
         super()._clear()
@@ -104,7 +104,7 @@ class HeldBySession(Acquirable):
 
     async def _acquire(self, wait: Length | None) -> int:
         clock = self._connection.clock
-        until_ms = clock() + (self._wait_ms if wait is None else ms_of(wait, "wait"))
+        until_ms = clock() + (self._wait_ms if wait is None else wait_ms_of(wait))
         renewer = self._renewer
         if renewer.state == "lost":
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
@@ -161,50 +161,42 @@ class HeldBySession(Acquirable):
         return acquired
 
     async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant | None:
-        """Repeat the request until it is granted; return None if the grant ended before its response.
+        """Wait for the grant; return None if it ended before its response.
 
         Without a grant, the local locks are released.
         """
-        make_request = self._acquire_request()
-        while True:
-            all_left_ms = max(0, until_ms - self._connection.clock())
-            left_ms = min(all_left_ms, POLL_MS_MAX)
-            request = make_request(wait_ms=left_ms)
-            key = cast(str, request.key)
-            self._session.acquiring[key] = self._queue_name
-            try:
-                return self._grant_in(await self._connection.send(request))
-            except (asyncio.CancelledError, Indefinite):
-                if self._renewer.is_stopped or self._renewer.was_refused:
-                    # The session has ended, and a possible grant ends with it.
-                    _release_locally(local_locks)
-                else:
-                    # Other tasks wait until the outcome of the request is known.
-                    self._in_background(self._release_unused(request), local_locks)
-                raise
-            except GrantEnded as error:
-                await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
-                return None
-            except BaseException as error:
-                # A node has noticed a broken connection and removed the request from the queue, before the
-                # repeated request arrived.
-                if isinstance(error, Withdrawn) and left_ms > 0:
-                    continue
-                # One request cannot wait longer; the next one keeps the queue position.
-                if isinstance(error, Occupied) and all_left_ms > left_ms:
-                    continue
+        acquiring = self._session.acquiring
+        request = self._acquire_request()(wait_ms=max(0, until_ms - self._connection.clock()))
+
+        def on_poll(poll: ApiRequest[Any]) -> None:
+            nonlocal request
+            acquiring.pop(cast(str, request.key), None)
+            request = poll
+            acquiring[cast(str, poll.key)] = self._queue_name
+
+        try:
+            response = await self._connection.long_poll(request, on_poll=on_poll)
+            return self._grant_in(request.decode(response))
+        except (asyncio.CancelledError, Indefinite):
+            if self._renewer.is_stopped or self._renewer.was_refused:
+                # The session has ended, and a possible grant ends with it.
                 _release_locally(local_locks)
-                if (
-                    isinstance(error, CoterieError)
-                    and is_refused(error)
-                    and error.code in SESSION_ENDED
-                ):
-                    # Do not wait until the next renewal reports it.
-                    self._renewer.lose(error.detail)
-                    self._renewer.ensure_held()
-                raise
-            finally:
-                del self._session.acquiring[key]
+            else:
+                # Other tasks wait until the outcome of the request is known.
+                self._in_background(self._release_unused(request), local_locks)
+            raise
+        except GrantEnded as error:
+            await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
+            return None
+        except BaseException as error:
+            _release_locally(local_locks)
+            if isinstance(error, Refused) and error.code in SESSION_ENDED:
+                # Do not wait until the next renewal reports it.
+                self._renewer.lose(error.detail)
+                self._renewer.ensure_held()
+            raise
+        finally:
+            acquiring.pop(cast(str, request.key), None)
 
     async def _release_rest(self, ended: GrantEnded) -> None:
         """Release the rest of a grant that ended before its response arrived.
@@ -219,14 +211,20 @@ class HeldBySession(Acquirable):
         It would be held until the end of the session otherwise.
         """
         # After these errors, the response is invalid, or everything ends with the session.
-        with contextlib.suppress(Indefinite, ClientClosed):
+        with contextlib.suppress(CoterieError, ClientClosed):
             try:
                 response = await self._connection.outcome(request)
             except GrantEnded as error:
                 await self._release_rest(error)
                 return
-            if response is not None:
-                await self._send_release(self._grant_in(request.decode(response)))
+            if response is None:
+                return
+            grant = self._grant_in(request.decode(response))
+            if self._renewer.left_ms:
+                await self._send_release(grant)
+            else:
+                # The session was lost in an outage, but the cluster may keep it for a whole TTL.
+                await self._connection.call(self._release_request(grant))
 
     # Release.
 
@@ -256,9 +254,9 @@ class HeldBySession(Acquirable):
         while left_ms := renewer.left_ms:
             try:
                 await self._connection.call(request, timeout_ms=max(1_000, left_ms))
-            except CoterieError as error:
-                if is_refused(error):
-                    return error if error.code in NOT_HELD else None
+            except Refused as error:
+                return error if error.code in NOT_HELD else None
+            except CoterieError:
                 await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
                 continue
             return None

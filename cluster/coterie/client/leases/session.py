@@ -23,8 +23,8 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
-from coterie.client.rpc.retry import ClientClosed, is_refused
-from coterie.errors import CoterieError
+from coterie.client.rpc.retry import ClientClosed
+from coterie.errors import CoterieError, Refused
 
 # Refusals that mean that the session has ended.
 SESSION_ENDED = frozenset({"session_expired", "session_not_found"})
@@ -253,9 +253,10 @@ class SessionLease:
             return
         try:
             await self._send_close(self.id, limit_ms)
-        except CoterieError as error:
-            if not is_refused(error):
-                self.connection.until_closed(self._close_late(self.connection.replacements))
+        except Refused:
+            return
+        except CoterieError:
+            self.connection.until_closed(self._close_late(self.connection.replacements))
         except RuntimeError:
             # The client is closed, or the program is ending and cannot start a thread to resolve a name.
             # The session ends with its TTL.
@@ -270,12 +271,10 @@ class SessionLease:
             try:
                 await self._send_close(self.id)
                 return
-            except ClientClosed:
+            except (ClientClosed, Refused):
                 return
-            except CoterieError as error:
-                if is_refused(error):
-                    return
-            await asyncio.sleep(CLOSE_PAUSE_S)
+            except CoterieError:
+                await asyncio.sleep(CLOSE_PAUSE_S)
 
     async def _send_close(self, session: str, timeout_ms: int | None = None) -> None:
         await self.connection.call(operations.close_session(session), timeout_ms=timeout_ms)

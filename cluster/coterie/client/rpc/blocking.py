@@ -21,6 +21,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
     RESPONSE_BYTES_MAX,
@@ -32,7 +33,6 @@ from coterie.client.rpc.retry import (
     Policy,
     RawResponse,
     Send,
-    short_polls,
 )
 from coterie.errors import CoterieError, Refused, Timeout, WrongCluster
 
@@ -75,18 +75,18 @@ class BlockingClient:
         """
         if not request.wait_ms:
             return self._call(request, self._timeout_ms)
-        polls = short_polls(request, now_ms)
-        poll = next(polls)
-        while True:
-            try:
-                response = self._call(poll, self._timeout_ms)
-            except Refused as error:
-                poll = polls.throw(error)
-                continue
-            try:
-                poll = polls.send(response)
-            except StopIteration as end:
-                return cast("Response", end.value)
+        polls = polls_of(request, now_ms)
+        try:
+            poll = next(polls)
+            while True:
+                try:
+                    response = self._call(poll, self._timeout_ms)
+                except Refused as error:
+                    poll = polls.throw(error)
+                else:
+                    poll = polls.send(response)
+        except StopIteration as end:
+            return cast("Response", end.value)
 
     def _call(self, request: Request, timeout_ms: int) -> Response:
         """Send a request to the known cluster, as `Connection.call` does."""
@@ -125,7 +125,7 @@ class BlockingClient:
                 self._call(operations.get_liveness(), self._policy.connect_ms)
         self._endpoints.cluster.check(request, replacements)
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
-        deadline_ms = now_ms() + timeout_ms + request.wait_ms
+        deadline_ms = now_ms() + timeout_ms + request.wait_ms + request.later_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         step = call.begin(now_ms())

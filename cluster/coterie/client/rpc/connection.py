@@ -25,6 +25,7 @@ from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import EventStream, WatchItem
+from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
     CLUSTER,
@@ -33,10 +34,8 @@ from coterie.client.rpc.retry import (
     Endpoints,
     Policy,
     error_of,
-    is_refused,
     parse_endpoints,
     problem_in,
-    short_polls,
 )
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
 from coterie.errors import CoterieError, Indefinite, Refused, WrongCluster
@@ -132,8 +131,9 @@ class Connection:
     # Requests.
 
     async def send(self, request: ApiRequest[R], *, timeout_ms: int | None = None) -> R:
-        """Send the request of an operation as `call` does, and return its decoded response."""
-        return request.decode(await self.call(request, timeout_ms=timeout_ms))
+        """Send the request of an operation, with a wait of any length, and return its decoded response."""
+        call = self.long_poll if request.wait_ms else self.call
+        return request.decode(await call(request, timeout_ms=timeout_ms))
 
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
@@ -146,7 +146,7 @@ class Connection:
             await self._compare_endpoints()
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)
         limit_ms = self._timeout_ms if timeout_ms is None else timeout_ms
-        deadline_ms = self.clock() + limit_ms + request.wait_ms
+        deadline_ms = self.clock() + limit_ms + request.wait_ms + request.later_ms
         is_repeated = False
         while True:
             if not self._endpoints.has_answered and not request.may_overlap:
@@ -168,32 +168,34 @@ class Connection:
         request: ApiRequest[R],
         *,
         timeout_ms: int | None = None,
+        on_poll: Callable[[ApiRequest[R]], object] | None = None,
         on_unknown: Callable[[ApiRequest[R]], object] | None = None,
     ) -> Response:
-        """Send a request with a long wait as several requests with short waits.
-
-        Networks close connections that are silent for long. The queue position is kept in between.
+        """Send a request with a wait of any length; see `polls.py`.
 
         Args:
-            timeout_ms: time limit of each request, without its wait.
+            timeout_ms: time limit, without the wait.
+            on_poll: called with each request before it is sent.
             on_unknown: called with the last request if its outcome is unknown.
         """
-        polls = short_polls(request, self.clock)
-        poll = next(polls)
-        while True:
-            try:
-                response = await self.call(poll, timeout_ms=timeout_ms)
-            except (asyncio.CancelledError, Indefinite):
-                if on_unknown is not None:
-                    on_unknown(poll)
-                raise
-            except Refused as error:
-                poll = polls.throw(error)
-                continue
-            try:
-                poll = polls.send(response)
-            except StopIteration as end:
-                return cast("Response", end.value)
+        polls = polls_of(request, self.clock)
+        try:
+            poll = next(polls)
+            while True:
+                if on_poll is not None:
+                    on_poll(poll)
+                try:
+                    response = await self.call(poll, timeout_ms=timeout_ms)
+                except (asyncio.CancelledError, Indefinite):
+                    if on_unknown is not None:
+                        on_unknown(poll)
+                    raise
+                except Refused as error:
+                    poll = polls.throw(error)
+                else:
+                    poll = polls.send(response)
+        except StopIteration as end:
+            return cast("Response", end.value)
 
     async def outcome(self, request: Request) -> Response | None:
         """Return the response to an abandoned request that could wait, or None if it was refused.
@@ -204,11 +206,10 @@ class Connection:
         Raises:
             GrantEnded: it was granted, and the grant has ended.
         """
-        assert request.body is not None
         # The same key without a wait. This settles a key whose request left the queue when we closed the
         # connection. If the request has an outcome or still waits, the key belongs to another body.
-        probe = msgspec.structs.replace(request, body={**request.body, "wait": "0s"}, wait_ms=0)
-        again = msgspec.structs.replace(request, wait_ms=0)
+        probe = request.with_wait(0)
+        again = msgspec.structs.replace(request, wait_ms=0, later_ms=0)
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         while cluster.replacements == replacements:
@@ -218,18 +219,18 @@ class Connection:
                 pass
             except GrantEnded:
                 raise
-            except CoterieError as error:
-                if is_refused(error):
-                    return None
+            except Refused:
+                return None
+            except CoterieError:
                 await asyncio.sleep(OUTCOME_PAUSE_MS / 1_000)
                 continue
             try:
                 return await self.call(again, timeout_ms=OUTCOME_WAIT_MS)
             except GrantEnded:
                 raise
-            except CoterieError as error:
-                if is_refused(error):
-                    return None
+            except Refused:
+                return None
+            except CoterieError:
                 # It still waits. It leaves the queue now, because the connection was closed.
                 continue
         return None
@@ -249,7 +250,7 @@ class Connection:
         stream = EventStream(after, nodes=len(self._endpoints))
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         cluster = self._endpoints.cluster
-        replacements = cluster.replacements
+        replacements, is_logged = cluster.replacements, False
         while True:
             await self._find_node()
             if replacements != cluster.replacements:
@@ -281,8 +282,12 @@ class Connection:
                         error = error_of(response.status, problem_in(body), endpoint)
                         if not error.retryable and not isinstance(error, WrongCluster):
                             raise error
+                        if not is_logged:
+                            LOG.warning("cannot watch, retrying: %s", error)
+                        is_logged = True
                     else:
                         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
+                        is_logged = False
                         stream.connected()
                         while not stream.is_over and (data := await response.content.readany()):
                             for item in stream.feed(data):

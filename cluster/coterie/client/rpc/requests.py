@@ -38,6 +38,7 @@ class Request(msgspec.Struct, frozen=True):
         is_repeatable: can be repeated without a key.
         bearer: a waiting-room pass.
         traceparent: the W3C trace context of the caller.
+        later_ms: how long the caller waits after `wait_ms`, with further requests.
     """
 
     method: str
@@ -48,6 +49,12 @@ class Request(msgspec.Struct, frozen=True):
     is_repeatable: bool = False
     bearer: str | None = None
     traceparent: str | None = None
+    later_ms: int = 0
+
+    def with_wait(self, wait_ms: int, later_ms: int = 0) -> Self:
+        """Return the request with another wait."""
+        body = {**(self.body or {}), "wait": f"{wait_ms}ms"}
+        return msgspec.structs.replace(self, body=body, wait_ms=wait_ms, later_ms=later_ms)
 
     @property
     def is_read(self) -> bool:

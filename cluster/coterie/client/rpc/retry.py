@@ -16,19 +16,28 @@ If a node does not respond soon, the next one is asked as well, and the first re
 A request with an Idempotency-Key takes effect only once. It is therefore repeated even if it is unknown
 whether an earlier attempt took effect. Other requests, unless they are marked as repeatable, are repeated
 only after failures that certainly prevented them.
+
+A request that waits is repeated until the caller's whole wait is over. The key belongs to the body, so a
+repeat asks for the same wait again. If that would take too long, the attempt is cut short, and the next one
+has no wait: its response is the grant or the refusal.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Iterable, Mapping
-from typing import Any, Literal, Protocol, TypeGuard, TypeVar, final
+from collections.abc import Container, Iterable, Mapping
+from typing import Any, Literal, Protocol, final
 
 import msgspec
 
-from coterie.client.refusals import FAILURES, NODE_CODES, REFUSALS, Occupied, Withdrawn
+from coterie.client.refusals import (
+    FAILURES,
+    NODE_CODES,
+    REFUSALS,
+    IdempotencyKeyReused,
+)
 from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import KnownCluster
-from coterie.client.rpc.requests import FINAL, Request, Response, ResponseBody
+from coterie.client.rpc.requests import Request, Response, ResponseBody
 from coterie.errors import (
     ConnectionLost,
     CoterieError,
@@ -41,9 +50,6 @@ from coterie.errors import (
 
 KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
-# Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
-# 30 s.
-POLL_MS_MAX = 20_000
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 # Maximum size of a response. Nodes send a few megabytes at most.
 RESPONSE_BYTES_MAX = 64 << 20
@@ -59,9 +65,6 @@ _PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
 )
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
-
-
-Q = TypeVar("Q", bound=Request)
 
 
 class Pauses(Protocol):
@@ -103,6 +106,7 @@ class Send(msgspec.Struct, frozen=True):
     Attributes:
         sent_ms: the current time.
         pause_ms: call `resumed` if no attempt ends within this time; None: wait until one ends.
+        is_cut_short: the time limit ends before the wait, so a timeout is not a failure of the node.
     """
 
     endpoint: str
@@ -114,6 +118,7 @@ class Send(msgspec.Struct, frozen=True):
     timeout_ms: int
     sent_ms: int
     pause_ms: int | None
+    is_cut_short: bool = False
 
 
 @final
@@ -296,6 +301,9 @@ class Call:
         self._policy = policy
         self._backoff = backoff
         self._deadline_ms = deadline_ms
+        self._wait_ends_ms = 0
+        # An attempt was sent without the wait.
+        self._has_two_bodies = False
         self._attempts = 0
         # Attempts in progress, by endpoint.
         self._in_progress: dict[str, Send] = {}
@@ -307,6 +315,7 @@ class Call:
 
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
+        self._wait_ends_ms = now_ms + self._request.wait_ms + self._request.later_ms
         return self._send(self._endpoints.current, now_ms)
 
     def resumed(self, now_ms: int) -> Step:
@@ -329,10 +338,13 @@ class Call:
             return self._succeeded(sent, status, headers, body, now_ms)
         problem = problem_in(body)
         error = error_of(status, problem, sent.endpoint)
-        if status in {408, 502, 503, 504} and (problem is None or error.retryable):
+        if problem is None or (status in {408, 502, 503, 504} and error.retryable):
             return self._retry(sent, error, _retry_after_ms(headers), now_ms)
+        if isinstance(error, IdempotencyKeyReused) and self._has_two_bodies:
+            # An attempt with the other body has an outcome, or is still in the queue.
+            return self._send(sent.endpoint, now_ms, must_wait=sent.body != self._body)
         self._endpoints.answered(sent.endpoint, self._in_progress, None)
-        if status >= 500 or problem is None or error.code in NODE_CODES:
+        if status >= 500 or error.code in NODE_CODES:
             return Failed(self._final(error))
         # A refusal by the state machine is final, even after attempts with an unknown outcome: all attempts with
         # the same key get the same response.
@@ -352,6 +364,10 @@ class Call:
         if how == "unsent":
             return self._retry(sent, Definite(detail, code="unreachable"), 0, now_ms)
         error = Timeout(detail) if how == "late" else ConnectionLost(detail)
+        if how == "late" and sent.is_cut_short:
+            self._error = error
+            self._unknown_ms.append(sent.sent_ms)
+            return self._send(sent.endpoint, now_ms)
         return self._retry(sent, error, 0, now_ms)
 
     def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
@@ -393,8 +409,16 @@ class Call:
             )
         )
 
-    def _send(self, endpoint: str, now_ms: int) -> Step:
-        timeout_ms = self._attempt_ms(now_ms)
+    def _send(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
+        body, wait_ms, is_cut_short = self._body, self._request.wait_ms, False
+        if wait_ms and self._attempts and (left_ms := self._wait_ends_ms - now_ms) < wait_ms:
+            wait_ms, is_cut_short = max(0, left_ms), left_ms > 0 or must_wait
+            if not is_cut_short:
+                body = msgspec.json.encode(self._request.with_wait(0).body)
+                self._has_two_bodies = True
+        timeout_ms = self._attempt_ms(now_ms, wait_ms)
+        if is_cut_short:
+            timeout_ms = min(timeout_ms, wait_ms + ATTEMPT_MS_MIN)
         if timeout_ms <= 0:
             if self._in_progress:
                 return Pause(None)
@@ -418,12 +442,13 @@ class Call:
             method=self._request.method,
             path=self._request.path,
             headers=headers,
-            body=self._body,
+            body=body,
             # A little less than the whole time: without a connection, the request was certainly not sent.
             connect_ms=min(self._policy.connect_ms, max(1, timeout_ms * 9 // 10)),
             timeout_ms=timeout_ms,
             sent_ms=now_ms,
             pause_ms=self._endpoints.overdue_ms if self._request.may_overlap else None,
+            is_cut_short=is_cut_short,
         )
         return sent
 
@@ -448,13 +473,13 @@ class Call:
                 return Pause(pause_ms)
         return Pause(None) if self._in_progress else Failed(self._final(error))
 
-    def _attempt_ms(self, now_ms: int) -> int:
+    def _attempt_ms(self, now_ms: int, wait_ms: int) -> int:
         """Return the time limit of an attempt that starts now.
 
         If there are other nodes to ask, this is half of the remaining time, because a node may accept the
         connection and never respond.
         """
-        wait_ms, left_ms = self._request.wait_ms, self._deadline_ms - now_ms
+        left_ms = self._deadline_ms - now_ms
         limit_ms = left_ms - wait_ms
         if self._request.may_repeat and len(self._tried) + 1 < len(self._endpoints):
             limit_ms = max(ATTEMPT_MS_MIN, limit_ms // 2)
@@ -472,74 +497,20 @@ class Call:
         return error
 
 
-def short_polls(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, Response]:
-    """Split a request that waits into several that wait for a short time each.
-
-    Networks close connections that are silent for long. The queue position is kept in between.
-
-    Args:
-        clock: the clock of the client.
-
-    Yields:
-        the next request: `send` the response, or `throw` the refusal.
-
-    Returns:
-        the response to the whole request.
-
-    Raises:
-        Refused: it was not granted in time, or was refused for another reason.
-    """
-    assert request.body is not None
-    until_ms = clock() + request.wait_ms
-    left_ms, number = request.wait_ms, 0
-    while True:
-        wait_ms, number = min(left_ms, POLL_MS_MAX), number + 1
-        left_ms -= wait_ms
-        poll = msgspec.structs.replace(
-            request,
-            body={**request.body, "wait": f"{wait_ms}ms"},
-            key=None if request.key is None else _key_of(request.key, number),
-            wait_ms=wait_ms,
-        )
-        try:
-            response = yield poll
-        except Refused as error:
-            if isinstance(error, Withdrawn):
-                # The connection was closed, and the client still waits.
-                left_ms = until_ms - clock()
-            elif not isinstance(error, Occupied):
-                raise
-            if left_ms <= 0:
-                raise
-            continue
-        nothing = [] in (response.body.get("jobs"), response.body.get("tasks"))
-        if not nothing or left_ms <= 0:
-            return response
-
-
-def _key_of(key: str, number: int) -> str:
-    """Return the key of one of several requests. It is the same if all of them are repeated."""
-    if number == 1:
-        return key
-    import hashlib  # noqa: PLC0415 - loads OpenSSL, which few requests need
-
-    prefix = FINAL if key.startswith(FINAL) else ""
-    return prefix + hashlib.blake2b(f"{key} {number}".encode(), digest_size=16).hexdigest()
-
-
 def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> CoterieError:
     """Return the error for an HTTP response other than 2xx.
 
     Args:
         status: HTTP status.
-        problem: the problem document. Without one, the response may come from a proxy.
+        problem: the problem document. Without one, the response comes from a proxy, and is not a
+            refusal: the cluster may accept the request as soon as the proxy reaches it.
         endpoint: base URL of the node, for the message.
     """
     if problem is None:
         detail = f"{endpoint} responded with {status} and no problem document"
         if status >= 500 or status == 408:
             return Indefinite(detail, code=f"http_{status}")
-        return Refused(detail, code=f"http_{status}", status=status, reason={})
+        return Definite(detail, code=f"http_{status}")
     code = str(problem["code"])
     detail = str(problem.get("detail") or problem.get("title") or code)
     # When in doubt, indefinite.
@@ -564,18 +535,13 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
     return error
 
 
-def is_refused(error: CoterieError) -> TypeGuard[Refused]:
-    """Return whether the cluster has refused the request, and not a proxy."""
-    return isinstance(error, Refused) and not error.code.startswith("http_")
-
-
 def problem_in(body: bytes) -> dict[str, object] | None:
-    """Return the problem document in a body, or None."""
+    """Return the problem document of a node, or None. Those of proxies may have a `code` too."""
     try:
         problem = msgspec.json.decode(body, type=dict[str, object])
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
-    return problem if isinstance(problem.get("code"), str) else None
+    return problem if isinstance(problem.get("code"), str) and "definite" in problem else None
 
 
 def _retry_after_ms(headers: Mapping[str, str]) -> int:

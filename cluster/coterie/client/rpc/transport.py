@@ -169,7 +169,7 @@ class Transport:
         assert result is not None
         if not isinstance(result, AttemptFailed):
             raise result
-        if result.how != "lost":
+        if result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
             self.node_is_silent(sent.endpoint, exchange.began)
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
         return call.failed(sent, result.how, why, self._clock())

@@ -1,0 +1,192 @@
+"""A wait ends only with its grant, a refusal of the cluster, its deadline, or the end of its session."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from coterie.client.aio import Client
+from coterie.client.refusals import LockHeld
+from coterie.client.rpc import operations, polls
+from coterie.client.rpc.blocking import BlockingClient
+from coterie.client.rpc.retry import Call, Done, Endpoints, Failed, Policy, Send
+from coterie.errors import LockLost
+from coterie.testing.served_node import ServedNode
+from tests.client.adapter import either_client
+from tests.client.network import Proxy
+from tests.client.proxied_node import ProxiedNode
+from tests.client.rpc.test_retry import ConstantBackoff, problem
+from tests.client.waiters import KINDS, blocked
+from tests.polling import until
+
+FAST = Policy(pause_first_ms=1, pause_most_ms=5)
+
+
+@pytest.fixture
+async def near(served: ServedNode) -> AsyncIterator[Client]:
+    """A client without a network in between."""
+    async with Client(served.endpoint) as client:
+        yield client
+
+
+@pytest.mark.parametrize("fault", ["lost", "unsent", "late", 404, 500, 503])
+@pytest.mark.parametrize("wait_s", [15, 50])
+def test_a_fault_at_every_point_of_a_poll(fault: Any, wait_s: int) -> None:
+    """The lock stays held, and the node waits as long as each attempt asks."""
+    for fault_ms in range(0, wait_s * 1_000, 500):
+        error, ended_ms = _wait(wait_s * 1_000, fault, fault_ms)
+        assert isinstance(error, LockHeld), (fault_ms, error)
+        # Unless the last attempt gets no response, the wait ends on time.
+        late_ms = Policy().attempt_ms if fault == "late" else 1_000
+        assert 0 <= ended_ms - wait_s * 1_000 <= late_ms, fault_ms
+
+
+def _wait(wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
+    """Wait in simulated time; return the error, and its time."""
+    now_ms, endpoints = 0, Endpoints(["a", "b", "c"])
+    request = operations.acquire_lock("orders", session="s", wait_ms=wait_ms)
+    steps = polls.polls_of(request, lambda: now_ms)
+    poll = next(steps)
+    while True:
+        deadline_ms = now_ms + 10_000 + poll.wait_ms + poll.later_ms
+        call = Call(poll, endpoints, Policy(), ConstantBackoff(), deadline_ms)
+        step = call.begin(now_ms)
+        while isinstance(step, Send):
+            asked_ms = int(json.loads(step.body or b"")["wait"].removesuffix("ms"))
+            if fault is not None and fault_ms < now_ms + asked_ms:
+                now_ms = now_ms + step.timeout_ms if fault == "late" else fault_ms
+                if isinstance(fault, int):
+                    step = call.answered(step, fault, {}, b"<html>", now_ms)
+                else:
+                    step = call.failed(step, fault, "fault", now_ms)
+                fault = None
+            elif asked_ms > step.timeout_ms:
+                now_ms += step.timeout_ms
+                step = call.failed(step, "late", "", now_ms)
+            else:
+                now_ms += asked_ms
+                step = call.answered(step, 409, {}, problem("lock_held"), now_ms)
+        assert isinstance(step, Failed)
+        try:
+            poll = steps.throw(step.error)
+        except Exception as error:  # noqa: BLE001 - the result
+            return error, now_ms
+
+
+def test_a_grant_whose_response_was_lost_at_the_deadline_arrives() -> None:
+    """The attempt without a wait finds that the key has an outcome."""
+    request = operations.acquire_lock("orders", session="s", wait_ms=1_000)
+    call = Call(request, Endpoints(["a", "b"]), Policy(), ConstantBackoff(), 11_000)
+    first = call.begin(0)
+    assert isinstance(first, Send)
+    probe = call.failed(first, "lost", "cut", 1_000)
+    assert isinstance(probe, Send)
+    again = call.answered(probe, 422, {}, problem("idempotency_key_reused"), 1_001)
+    assert isinstance(again, Send)
+    assert (again.body, again.headers) == (first.body, first.headers)
+    assert isinstance(call.answered(again, 200, {}, b"{}", 1_002), Done)
+
+
+@pytest.mark.parametrize("variant", ["asyncio", "sync"])
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_wait_outlasts_an_outage_and_many_polls(
+    served: ServedNode, near: Client, kind: str, variant: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The connections are cut for much longer than a poll and the timeout of the client."""
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 20)
+    async with (
+        Proxy(served.endpoint) as proxy,
+        either_client(variant, proxy.endpoint, timeout_ms=300, policy=FAST) as far,
+        blocked(kind, near, far) as (wait, unblock),
+    ):
+        waiting = asyncio.create_task(wait())
+        await until(lambda: served.node.parked or waiting.done())
+        ends_ms = near.clock() + 400
+        while near.clock() < ends_ms:
+            proxy.cut()
+            await asyncio.sleep(0.005)
+        assert not waiting.done(), waiting.result()
+        await unblock()
+        assert await waiting
+
+
+async def test_a_cut_connection_does_not_extend_the_wait(served: ServedNode, near: Client) -> None:
+    """Cluster time stands still, so only the client can end the repeated poll."""
+    served.flows = False
+    async with (
+        Proxy(served.endpoint) as proxy,
+        Client(proxy.endpoint, policy=FAST) as far,
+        near.session() as holder,
+        holder.lock("orders"),
+        far.session() as session,
+    ):
+        waiting = asyncio.create_task(session.lock("orders").acquire("300ms"))
+        await until(lambda: served.node.parked)
+        proxy.cut()
+        with pytest.raises(LockHeld):
+            await waiting
+        assert not served.node.parked
+
+
+@pytest.mark.parametrize("status", [302, 400, 403, 404, 429, 500])
+async def test_responses_of_a_proxy_end_nothing(status: int) -> None:
+    """Neither a worker, a runner, an election, a watch, nor a wait of the command line."""
+    refused: list[str] = []
+    done: set[str] = set()
+
+    async def gate(path: str) -> web.Response | None:
+        refused.append(path)
+        is_down = refused.count(path) <= 2
+        return web.json_response({"code": "NoBackend"}, status=status) if is_down else None
+
+    async def handle(held: Any) -> None:
+        done.add(held.kind)
+
+    async with (
+        ProxiedNode() as server,
+        Client(server.served.endpoint) as near,
+        Client(server.endpoint, policy=FAST) as far,
+    ):
+        server.gate = gate
+        await near.tube("mail").put("hello")
+        await near.tube("shell").put("hello")
+        await near.pool("imports").put(["orders"])
+        worker, runner = far.worker("mail", handle=handle), far.runner("imports")
+        runner.task(handle)
+        reserve = operations.reserve_from_tubes(tubes=["shell"], wait_ms=60_000)
+        blocking = BlockingClient([f"http://{server.endpoint}"], policy=FAST)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(worker.run(signals=False))
+            group.create_task(runner.run(signals=False))
+            watch = group.create_task(anext(far.watch("/locks/")))
+            await far.election("scheduler").run(handle, signals=False)
+            assert (await asyncio.to_thread(blocking.send, reserve)).jobs
+            await until(lambda: len(done) == 3 and refused.count("/v1/watch") > 2)
+            watch.cancel()
+            worker.stop()
+            runner.stop()
+
+
+async def test_a_waiter_that_lost_its_session_in_an_outage_releases_its_grant() -> None:
+    """The cluster still has the session, because its time stood still."""
+    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST) as client:
+        server.hold("orders")
+        session = await client.session(ttl="1s").open()
+        waiting = asyncio.create_task(session.lock("orders").acquire())
+        await until(lambda: server.waiters)
+
+        async def down(_path: str) -> web.Response:
+            return web.Response(status=502)
+
+        server.gate, server.swallowed = down, "/acquire"
+        server.release("orders")
+        with pytest.raises(LockLost):
+            await waiting
+        assert server.holder("orders") is not None
+        server.gate = None
+        await until(lambda: server.holder("orders") is None)
