@@ -18,7 +18,6 @@ from coterie.client.aio import Client
 from coterie.client.fifos import Turn
 from coterie.client.leases.held import Acquirable
 from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.leases.session import LocalLock
 from coterie.client.locks import Locks
 from coterie.client.refusals import LockHeld
 from coterie.client.rpc.clock import now_ms
@@ -622,18 +621,6 @@ async def test_a_lock_is_not_acquired_before_its_release_has_ended(
         await releasing
         async with lock:
             assert lock.token > token
-
-
-async def test_a_local_lock_may_be_taken_although_it_is_unlocked() -> None:
-    """It was handed to a task that has not run yet."""
-    lock = LocalLock()
-    assert await lock.acquire(0)
-    waiting = asyncio.create_task(lock.acquire(60_000))
-    await asyncio.sleep(0)
-    lock.release()
-    async with asyncio.timeout(30):
-        assert not await lock.acquire(0)
-    assert await waiting
 
 
 async def test_a_session_whose_opening_is_cancelled_is_closed(

@@ -23,10 +23,11 @@ ELECTION = "election/"
 
 
 class Lock(HeldBySession):
-    """A lock, held exclusively or shared with other sessions.
+    """A lock, held exclusively or shared with other readers.
 
-    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
-    To share a lock between them, use one session for each.
+    Tasks and threads of one session exclude each other like different sessions. Those that share the lock
+    have the same fencing token. A lock is not reentrant: its holder gets a `RuntimeError` if it acquires it
+    again.
 
     Examples:
         >>> async with session.lock("prices", shared=True) as lock:
@@ -48,12 +49,17 @@ class Lock(HeldBySession):
         on_state: OnState | None = None,
     ):
         super().__init__(session, name, wait=wait, on_state=on_state)
-        self.is_shared = is_shared
+        self._is_shared = is_shared
         self._priority = priority
         self._note = note
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether other readers can hold it at the same time."""
+        return self._is_shared
+
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
-        mode = "shared" if self.is_shared else None
+        mode = "shared" if self._is_shared else None
         return partial(
             operations.acquire_lock,
             self.name,
@@ -74,9 +80,24 @@ class Lock(HeldBySession):
     def _exclusive_names(self) -> tuple[str, ...]:
         return (self.name,)
 
+    @property
+    def _is_reader(self) -> bool:
+        return self._is_shared
+
+    async def _may_join(self, grant: Grant) -> bool:
+        # Beside a shared grant, the first waiter is a writer. Readers that always overlap would starve it.
+        try:
+            view = await self._connection.send(operations.get_lock(self.name))
+        except CoterieError:
+            return False
+        is_held = view.more_holders > 0 or any(one.token == grant.token for one in view.holders)
+        return is_held and not view.queue_length
+
 
 class Locks(HeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Its shared locks are shared only with other sessions.
 
     Examples:
         >>> async with session.locks("account/1", "account/2", shared=("rates",)) as locks:

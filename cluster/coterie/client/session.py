@@ -157,7 +157,7 @@ class Session:
         Args:
             name: name of the lock.
             wait: maximum time to wait for it.
-            shared: hold it together with other sessions that share it.
+            shared: hold it together with other readers, also of this session.
             priority: waiters with smaller numbers come first.
             note: what the lock is held for, such as "deploy 812"; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 
 from structlog.processors import format_exc_info
@@ -34,11 +34,13 @@ from jepsen.simulation.world import World
 
 LAW = "one holder"
 LIMIT = 3
-"""Units of the semaphore. A lock has as many: a shared holder uses one, an exclusive holder all."""
+"""Units of the semaphore. A lock has as many: a shared holder uses a fraction of one, an exclusive holder all."""
 
 POLL_US = 50 * MS
 TTLS_S = (1.0, 2.0, 4.0)
 _COLLECTIONS = {"lock": "locks", "semaphore": "semaphores", "ticket": "resources"}
+
+Turn = Callable[[Session, float], Awaitable[None]]
 
 
 @dataclass(eq=False, slots=True)
@@ -176,23 +178,30 @@ class Program:
 
     async def hold(self) -> None:
         """Let several tasks of one session acquire things."""
+        turns = [self._lock, self._lock, self._locks, self._units, self._claim]
+        turns += [self._read] * self.rng.choice((1, 20))
         async with self.session() as session, asyncio.TaskGroup() as group:
-            for _ in range(self.rng.randint(1, 3)):
-                group.create_task(self._take_turns(session))
+            for _ in range(self.rng.randint(1, 4)):
+                group.create_task(self._take_turns(session, turns))
 
-    async def _take_turns(self, session: Session) -> None:
+    async def _take_turns(self, session: Session, turns: Sequence[Turn]) -> None:
         rng = self.rng
         for _ in range(rng.randint(2, 10)):
-            turn = rng.choice((self._lock, self._lock, self._locks, self._units, self._claim))
+            turn = rng.choice(turns)
             with contextlib.suppress(CoterieError, TimeoutError):
                 async with asyncio.timeout(rng.choice((None, None, 0.01, 1.0))):
                     await turn(session, rng.choice((0, 1, 10)))
             await self.sleep(0.2)
 
     async def _lock(self, session: Session, wait_s: float) -> None:
-        name, is_shared = self.rng.choice("ab"), self.rng.random() < 0.2
-        async with session.lock(name, wait=wait_s, shared=is_shared) as lock:
-            await self.work(lock, {f"lock {name}": lock.token}, 0.01 if is_shared else LIMIT)
+        async with session.lock(self.rng.choice("ab"), wait=wait_s) as lock:
+            await self.work(lock, {f"lock {lock.name}": lock.token})
+
+    async def _read(self, session: Session, wait_s: float) -> None:
+        async with session.lock(self.rng.choice("aaab"), wait=wait_s, shared=True) as lock:
+            if any(use.token == lock.token for use in self.holders.uses):
+                self.world.count("handles: shared grants joined")
+            await self.work(lock, {f"lock {lock.name}": lock.token}, 0.01)
 
     async def _locks(self, session: Session, wait_s: float) -> None:
         async with session.locks("a", "b", wait=wait_s) as locks:

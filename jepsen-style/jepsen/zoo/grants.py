@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from coterie.api.sessions import KeepAlive
 from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.local_locks import LocalHold
 from coterie.client.leases.session import SessionLease
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.tickets.store import TicketStore
@@ -69,7 +70,18 @@ def _closed_before_the_work_stops() -> Off:
     return edited(SessionLease, "_on_revoked", ("renewer.is_revoked = True", "pass"))
 
 
+def _first_reader_releases() -> Off:
+    return edited(LocalHold, "leave_to_others", ("len(self._lock.holders) > 1", "False"))
+
+
 PLANTS = (
+    Plant(
+        "grants-first-reader",
+        "the first reader that leaves releases the grant of all readers",
+        "grants",
+        _first_reader_releases,
+        _HANDLES,
+    ),
     Plant(
         "grants-stored",
         "a repeated keepalive gets its stored response",

@@ -12,8 +12,9 @@ from typing import Any, TypeVar, cast
 
 from coterie.api.schema.durations import Length, wait_ms_of
 from coterie.client.leases.held import Acquirable, Grant
+from coterie.client.leases.local_locks import LocalHold
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
-from coterie.client.leases.session import SESSION_ENDED, LocalLock, SessionLease
+from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.retry import ClientClosed
@@ -33,7 +34,7 @@ class HeldBySession(Acquirable):
 
     The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
     session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known.
+    previous request is known. Readers of a shared lock use one grant, which the last of them releases.
     """
 
     def __init__(self, session: SessionLease, name: str, *, wait: Length, on_state: OnState | None):
@@ -45,7 +46,7 @@ class HeldBySession(Acquirable):
     def _clear(self) -> None:
         super()._clear()
         # Held together with the present grant.
-        self._local_locks: list[LocalLock] = []
+        self._local_locks: list[LocalHold] = []
         # Of an acquire that has its grant, and waits for a renewal.
         self._acquire_scope: CancelScope | None = None
 
@@ -68,7 +69,7 @@ class HeldBySession(Acquirable):
     async def _check(self, grant: Grant) -> bool:
         is_valid = await self._is_valid(grant)
         if not is_valid and grant is self._grant:
-            self._lose(f"token {grant.token} is not valid any more")
+            self._session.held.lose(grant, f"token {grant.token} is not valid any more")
         return is_valid and self._why_lost is None
 
     # What subclasses define.
@@ -100,6 +101,15 @@ class HeldBySession(Acquirable):
         """Return the names that a session can hold only once, in an order that avoids deadlocks."""
         return ()
 
+    @property
+    def _is_reader(self) -> bool:
+        """Whether the tasks of a session can use one grant together."""
+        return False
+
+    async def _may_join(self, grant: Grant) -> bool:
+        """Return whether the cluster would admit another reader beside this grant."""
+        raise NotImplementedError
+
     # Acquire.
 
     async def _acquire(self, wait: Length | None) -> int:
@@ -114,8 +124,10 @@ class HeldBySession(Acquirable):
             grant = None
             while grant is None:
                 local_locks = await self._acquire_locally(until_ms)
-                grant = await self._resumed_grant() or await self._request_grant(
-                    until_ms, local_locks
+                grant = (
+                    (local_locks[0].joined if self._is_reader else None)
+                    or await self._resumed_grant()
+                    or await self._request_grant(until_ms, local_locks)
                 )
             self._grant, self._local_locks, self._why_lost = grant, local_locks, None
             self._is_revoked = False
@@ -125,6 +137,8 @@ class HeldBySession(Acquirable):
                 self._revoke(self._session.revoked)
                 if self._why_lost is not None:
                     raise self._loss()
+                for lock in local_locks:
+                    lock.share(grant)
                 # Renewals may have failed during the wait: do not start work in the grace time.
                 await renewer.until_held()
             except (asyncio.CancelledError, LockLost):
@@ -138,29 +152,32 @@ class HeldBySession(Acquirable):
         return grant.token
 
     def _lose(self, reason: str) -> None:
+        for lock in self._local_locks:
+            lock.stop_sharing()
         super()._lose(reason)
         if self._acquire_scope is not None:
             self._acquire_scope.cancel(self._loss())
 
-    async def _acquire_locally(self, until_ms: int) -> list[LocalLock]:
+    async def _acquire_locally(self, until_ms: int) -> list[LocalHold]:
         """Wait for other tasks of this session."""
-        session = self._session
-        acquired: list[LocalLock] = []
+        session, subject = self._session, f'{self.kind} "{self.name}"'
+        acquired: list[LocalHold] = []
         try:
             for name in self._exclusive_names():
-                lock = session.local_lock(name)
-                if not await lock.acquire(until_ms - self._connection.clock()):
+                lock = LocalHold(session.local_lock(name), subject, is_reader=self._is_reader)
+                acquired.append(lock)
+                if not await lock.acquire(until_ms - self._connection.clock(), self._may_join):
+                    why = ", or a writer waits for it" if self._is_reader else ""
                     raise LockHeld(
-                        f'{self.kind} "{self.name}" is held by another task of session {session.id}',
+                        f"{subject} is held by another task of session {session.id}{why}",
                         reason={"name": self.name, "holder": session.id},
                     )
-                acquired.append(lock)
         except BaseException:
             _release_locally(acquired)
             raise
         return acquired
 
-    async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant | None:
+    async def _request_grant(self, until_ms: int, local_locks: list[LocalHold]) -> Grant | None:
         """Wait for the grant; return None if it ended before its response.
 
         Without a grant, the local locks are released.
@@ -236,15 +253,19 @@ class HeldBySession(Acquirable):
         self._renewer.unlisten(self._key)
         if self._scope is not None:
             self._scope.disarm()
-        releasing = self._release_in_background(grant)
+        if (releasing := self._release_in_background(grant)) is None:
+            return
         await self._connection.wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
         if releasing.done() and not releasing.cancelled() and (refusal := releasing.result()):
             detail = f'{self.kind} "{self.name}" (token {grant.token}) was lost: {refusal.detail}'
             raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
 
-    def _release_in_background(self, grant: Grant) -> asyncio.Task[Refused | None]:
+    def _release_in_background(self, grant: Grant) -> asyncio.Task[Refused | None] | None:
+        """Stop using a grant, and release it unless other readers still use it."""
         local_locks, self._local_locks = self._local_locks, []
         self._grant = None
+        if self._is_reader and local_locks[0].leave_to_others():
+            return None
         return self._in_background(self._send_release(grant), local_locks)
 
     async def _send_release(self, grant: Grant) -> Refused | None:
@@ -263,7 +284,7 @@ class HeldBySession(Acquirable):
         return None
 
     def _in_background(
-        self, coroutine: Coroutine[Any, Any, T], local_locks: list[LocalLock]
+        self, coroutine: Coroutine[Any, Any, T], local_locks: list[LocalHold]
     ) -> asyncio.Task[T]:
         """Run a coroutine in a task, and release the local locks when it ends."""
         for lock in local_locks:
@@ -282,6 +303,6 @@ class HeldBySession(Acquirable):
             self._release_in_background(grant)
 
 
-def _release_locally(locks: list[LocalLock]) -> None:
+def _release_locally(locks: list[LocalHold]) -> None:
     while locks:
         locks.pop().release()

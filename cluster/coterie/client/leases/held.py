@@ -450,6 +450,12 @@ class HeldObjects:
         for each in list(self._objects):
             each._revoke(revoked)
 
+    def lose(self, grant: Grant, reason: str) -> None:
+        """Mark all users of a grant as lost."""
+        for each, used in self.grants():
+            if used is grant:
+                each._lose(reason)
+
     def compare(self, earlier: list[tuple[Held, Grant]], units: Mapping[int, int]) -> bool:
         """Mark grants as lost that the cluster does not have; return whether all objects were compared.
 

@@ -17,6 +17,7 @@ from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Held, HeldObjects, State, describe
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
+from coterie.client.leases.local_locks import LocalLock
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
 from coterie.client.rpc import operations
@@ -37,55 +38,6 @@ CLOSE_PAUSE_S = 1.0
 RESPONSE_LAG_S = 0.3
 # How often the close after a revocation checks whether the other users have stopped.
 STOP_CHECK_S = 0.02
-
-
-class LocalLock:
-    """Admits one task at a time, in order of arrival.
-
-    The cluster grants a lock again to the session that holds it. Tasks that share a session therefore
-    exclude each other with this lock.
-    """
-
-    __slots__ = ("__weakref__", "_lock", "_task", "_waiters")
-
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-        self._waiters = 0
-        self._task: weakref.ref[asyncio.Task[Any]] | None = None
-
-    async def acquire(self, timeout_ms: int) -> bool:
-        """Acquire the lock; return False if it was not free in time.
-
-        Raises:
-            RuntimeError: the current task holds the lock.
-        """
-        task = asyncio.current_task()
-        assert task is not None
-        if self._lock.locked() and self._task is not None and self._task() is task:
-            raise RuntimeError("this task already holds the lock")
-        # If it is unlocked, it may have been handed to a task that has not run yet.
-        if self._lock.locked() or self._waiters:
-            self._waiters += 1
-            try:
-                async with asyncio.timeout(max(0, timeout_ms) / 1_000):
-                    await self._lock.acquire()
-            except TimeoutError:
-                return False
-            finally:
-                self._waiters -= 1
-        else:
-            await self._lock.acquire()
-        self._task = weakref.ref(task)
-        return True
-
-    def disown(self) -> None:
-        """Keep the lock, but not for the task that acquired it."""
-        self._task = None
-
-    def release(self) -> None:
-        """Admit the next task."""
-        self._task = None
-        self._lock.release()
 
 
 class OpenedSession(SessionOpened, frozen=True, kw_only=True):

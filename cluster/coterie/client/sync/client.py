@@ -300,7 +300,7 @@ class SyncSession(SessionMixin):
         Args:
             name: name of the lock.
             wait: maximum time to wait for it.
-            shared: hold it together with other sessions that share it.
+            shared: hold it together with other readers, also of this session.
             priority: waiters with smaller numbers come first.
             note: what the lock is held for, such as "deploy 812"; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
@@ -513,7 +513,7 @@ class SyncHeldBySession(SyncAcquirable):
 
     The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
     session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known.
+    previous request is known. Readers of a shared lock use one grant, which the last of them releases.
     """
 
     _inner: HeldBySession
@@ -532,10 +532,11 @@ class SyncHeldBySession(SyncAcquirable):
 
 
 class SyncLock(SyncHeldBySession):
-    """A lock, held exclusively or shared with other sessions.
+    """A lock, held exclusively or shared with other readers.
 
-    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
-    To share a lock between them, use one session for each.
+    Tasks and threads of one session exclude each other like different sessions. Those that share the lock
+    have the same fencing token. A lock is not reentrant: its holder gets a `RuntimeError` if it acquires it
+    again.
 
     Examples:
         >>> with session.lock("prices", shared=True) as lock:
@@ -545,9 +546,16 @@ class SyncLock(SyncHeldBySession):
 
     _inner: Lock
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether other readers can hold it at the same time."""
+        return self._inner.is_shared
+
 
 class SyncLocks(SyncHeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Its shared locks are shared only with other sessions.
 
     Examples:
         >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:

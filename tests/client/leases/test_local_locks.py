@@ -1,0 +1,124 @@
+"""Readers and writers among the tasks and threads of one session."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from coterie import Client, Lock, LockHeld, LockLost, Session, SyncClient
+from coterie.client.leases import local_locks
+from coterie.testing.served_node import ServedNode
+from tests.client.proxied_node import ProxiedNode
+from tests.polling import until
+
+
+@pytest.fixture
+async def client(served: ServedNode) -> AsyncIterator[Client]:
+    """A client."""
+    async with Client(served.endpoint) as client:
+        yield client
+
+
+@pytest.fixture
+async def session(client: Client) -> Session:
+    """A session."""
+    return await client.session(owner="process").open()
+
+
+async def reader(session: Session, wait: float = 30) -> Lock:
+    """Acquire the shared lock in another task."""
+    lock = session.lock("prices", shared=True, wait=wait)
+    await asyncio.create_task(lock.acquire())
+    return lock
+
+
+async def test_the_last_reader_releases_the_grant(client: Client, session: Session) -> None:
+    """Readers that start together, and a later one; none of them may wait."""
+    readers = [*await asyncio.gather(*(reader(session, 0) for _ in range(10)))]
+    readers.append(await reader(session, 0))
+    [token] = {each.token for each in readers}
+    for each in readers:
+        assert (await client.check("prices", token)).valid
+        await each.release()
+    assert not (await client.check("prices", token)).valid
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_new_readers_wait_behind_a_writer(
+    served: ServedNode, client: Client, session: Session, is_own: bool
+) -> None:
+    """The writer belongs to the same session, or to another one."""
+    first = await reader(session)
+    writer = (session if is_own else await client.session().open()).lock("prices")
+    writing = asyncio.create_task(writer.acquire())
+    await until(lambda: is_own or served.node.parked)
+    late = asyncio.create_task(reader(session))
+    with pytest.raises(LockHeld, match="a writer waits"):
+        await reader(session, 0)
+    await first.release()
+    token = await writing
+    assert not late.done()
+    await writer.release()
+    assert (await late).token > token
+
+
+async def test_readers_continue_if_the_writer_gives_up(
+    served: ServedNode, client: Client, session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first reader never leaves."""
+    monkeypatch.setattr(local_locks, "READER_CHECK_S", 0.01)
+    first = await reader(session)
+    writing = asyncio.create_task((await client.session().open()).lock("prices").acquire())
+    await until(lambda: served.node.parked)
+    late = asyncio.create_task(reader(session))
+    with pytest.raises(LockHeld):
+        await reader(session, 0)
+    writing.cancel()
+    assert (await late).token == first.token
+
+
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_revocation_reaches_all_readers(
+    client: Client, session: Session, force: bool
+) -> None:
+    """A new reader does not get the revoked grant."""
+    readers = [await reader(session) for _ in range(3)]
+    token = readers[0].token
+    await client.revoke("prices", force=force)
+    await until(lambda: all(each.state == "lost" for each in readers))
+    late = asyncio.create_task(reader(session))
+    for each in readers:
+        assert (await client.check("prices", token)).valid != force
+        with pytest.raises(LockLost):
+            await each.release()
+    assert (await late).token > token
+
+
+async def test_a_loss_that_one_reader_finds_reaches_all() -> None:
+    """There are no pushes."""
+    async with (
+        ProxiedNode() as server,
+        Client(server.endpoint) as client,
+        client.session() as session,
+    ):
+        first, second = await reader(session), await reader(session)
+        server.release("prices")
+        with pytest.raises(LockHeld):
+            await reader(session, 0)
+        assert not await first.check()
+        assert second.state == "lost"
+
+
+@pytest.mark.parametrize("shared", [False, True])
+async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: bool) -> None:
+    """It would wait for itself; a reader would as soon as a writer is between."""
+
+    def twice() -> None:
+        with SyncClient(served.endpoint) as client, client.session() as session:
+            lock = session.lock("prices", shared=shared, wait="1s")
+            with lock, pytest.raises(RuntimeError, match="this thread already holds the lock"):
+                lock.acquire()
+
+    await asyncio.to_thread(twice)
