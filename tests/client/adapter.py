@@ -51,8 +51,7 @@ class AsyncAdapter:
             return wrapped(found)
         if name == "watch":
             return lambda *args, **kwargs: each(found, *args, **kwargs)
-        # `client.lock` reads a lock; `session.lock` returns an object.
-        if name in MAKERS and not (name == "lock" and isinstance(self._wrapped, SyncClient)):
+        if name in MAKERS:
             return lambda *args, **kwargs: wrapped(found(*args, **kwargs))
 
         async def call(*args: Any, **kwargs: Any) -> Any:

@@ -41,7 +41,7 @@ async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
         assert before_ms <= session.sent_ms <= renewed.sent_ms <= now_ms()
         assert (session.ttl_ms, renewed.expires_in_ms) == (9_000, 9_000)
         assert (await client.check("a/../b", grant.token)).valid
-        assert (await client.lock("a/../b")).holders[0].session == session.session
+        assert (await client.lock("a/../b").show()).holders[0].session == session.session
 
         await client.release(session.session, "a/../b", grant.token)
         await client.close_session(session.session)

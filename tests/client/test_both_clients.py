@@ -49,11 +49,13 @@ async def test_a_lock_is_held_and_released(client: Any) -> None:
             assert (lock.state, session.state) == ("held", "held")
             assert 0 < lock.left_ms <= 9_000
             assert await lock.check()
-            assert [holder.token for holder in (await client.lock("a/b")).holders] == [lock.token]
+            assert [holder.token for holder in (await client.lock("a/b").show()).holders] == [
+                lock.token
+            ]
         assert lock.state == "free"
         with pytest.raises(LockLost, match="it is not held"):
             _ = lock.token
-        assert (await client.lock("a/b")).holders == []
+        assert (await client.lock("a/b").show()).holders == []
         # It can be used again.
         await lock.acquire()
         await lock.release()
@@ -68,7 +70,9 @@ async def test_a_refusal_has_the_holder(client: Any) -> None:
                 await other.lock("orders", wait=0).acquire()
             assert (caught.value.holder, caught.value.position) == (holder.id, 1)
             assert caught.value.holder_note == "deploy 812"
-            assert [one.note for one in (await client.lock("orders")).holders] == ["deploy 812"]
+            assert [one.note for one in (await client.lock("orders").show()).holders] == [
+                "deploy 812"
+            ]
             explained = await other.explain("/locks/orders")
             assert explained["wants"][0]["holders"][0]["session"] == holder.id
         async with other.lock("orders", wait=0) as lock:
@@ -102,7 +106,7 @@ async def test_a_lock_can_be_shared(client: Any) -> None:
         one.lock("data", shared=True),
         other.lock("data", shared=True, wait=0),
     ):
-        assert len((await client.lock("data")).holders) == 2
+        assert len((await client.lock("data").show()).holders) == 2
         with pytest.raises(LockHeld):
             await third.lock("data", wait=0).acquire()
 

@@ -282,7 +282,7 @@ async def margins(
                 # Each response limits this time, with the duration of the request as its precision.
                 for _ in range(5):
                     asking_ms = now_ms()
-                    [holder] = (await rival.lock(name)).holders
+                    [holder] = (await rival.lock(name).show()).holders
                     earliest_ms = max(earliest_ms, asking_ms - holder.held_for_ms)
                 return earliest_ms
 

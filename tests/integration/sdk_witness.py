@@ -128,7 +128,7 @@ async def work(seen: Seen, client: Client, stop: asyncio.Event) -> None:
             if at % 2:
                 await client.semaphore(f"work/{seen.at}").set_limit(at)
             else:
-                await client.lock(f"witness/{seen.at}")
+                await client.lock(f"witness/{seen.at}").show()
         except CoterieError as error:
             failed = error
         seen.called(began_ms, failed)
@@ -191,7 +191,7 @@ def work_in_thread(seen: Seen, client: SyncClient, stop: threading.Event) -> Non
             if at % 2:
                 client.semaphore(f"work/{seen.at}").set_limit(at)
             else:
-                client.lock(f"witness/{seen.at}")
+                client.lock(f"witness/{seen.at}").show()
         except CoterieError as error:
             failed = error
         seen.called(began_ms, failed)

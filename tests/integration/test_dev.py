@@ -128,7 +128,7 @@ class TestDev:
         async with coterie(*given) as process:
             await lines_until(process, "Ctrl-C")
             async with Client(f"127.0.0.1:{base}") as client:
-                holder = (await client.lock("orders")).holders[0]
+                holder = (await client.lock("orders").show()).holders[0]
             process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
         assert (holder.session, holder.token) == (granted["session"], granted["token"])
@@ -250,12 +250,14 @@ async def test_lock_survives_the_death_of_the_leader(
         cluster.signal(state.leader, signal.SIGKILL)
         await cluster.ended(state.leader)
         async with Client(cluster.endpoints, timeout_ms=30_000) as client:
-            assert [holder.token for holder in (await client.lock("orders")).holders] == [token]
+            assert [holder.token for holder in (await client.lock("orders").show()).holders] == [
+                token
+            ]
             process.stdin.write(b"on\n")
             process.stdin.close()
             assert await process.stdout.read() == b"on\n"
             assert await process.wait() == 5
-            assert (await client.lock("orders")).holders == []
+            assert (await client.lock("orders").show()).holders == []
 
 
 async def test_lock_waits_for_another_command(cluster: LocalCluster) -> None:
@@ -269,7 +271,7 @@ async def test_lock_waits_for_another_command(cluster: LocalCluster) -> None:
         async with coterie(*given, "echo $COTERIE_TOKEN") as second:
             assert second.stdout is not None
             async with Client(cluster.endpoints) as client, asyncio.timeout(DEADLINE_S):
-                while not (await client.lock("orders")).waiters:
+                while not (await client.lock("orders").show()).waiters:
                     await asyncio.sleep(0.02)
             first.stdin.close()
             assert int(await second.stdout.readline()) > token

@@ -88,7 +88,7 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
 
 async def _until_waiting(client: Client, name: str) -> None:
     async def waits() -> bool:
-        return bool((await client.lock(name)).waiters)
+        return bool((await client.lock(name).show()).waiters)
 
     await until(waits, f"somebody in the queue of {name}")
 

@@ -57,7 +57,7 @@ class TestTime:
             for length in ("1ms", "7s", "1h", timedelta(days=1), 9.999):
                 coterie.advance(length)
                 assert lock.state == "held"
-                assert client.lock("orders").holders[0].token == token
+                assert client.lock("orders").show().holders[0].token == token
             session.close()
 
     def test_a_session_that_is_not_renewed_expires(self, coterie: VirtualCluster) -> None:
@@ -296,10 +296,10 @@ class TestCut:
         with coterie.sync_client() as client, coterie.sync_client() as other:
             coterie.cut(client)
             with pytest.raises(Timeout, match="cut the connection of this client"):
-                client.lock("orders")
-            assert other.lock("orders").holders == []
+                client.lock("orders").show()
+            assert other.lock("orders").show().holders == []
             coterie.heal(client)
-            assert client.lock("orders").holders == []
+            assert client.lock("orders").show().holders == []
 
     def test_all_are_cut_also_those_that_come_later(self, coterie: VirtualCluster) -> None:
         """Until all connections are restored."""
@@ -452,8 +452,8 @@ class TestFailures:
             assert client.cluster().leader == "n1"
             for _ in range(2):
                 with pytest.raises(Overloaded):
-                    client.lock("orders")
-            assert client.lock("orders").holders == []
+                    client.lock("orders").show()
+            assert client.lock("orders").show().holders == []
 
     def test_a_patient_client_never_sees_them(self, coterie: VirtualCluster) -> None:
         """The SDK repeats requests if its policy allows this."""

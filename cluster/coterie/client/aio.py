@@ -1,11 +1,10 @@
 """The asyncio client.
 
     async with Client("http://n1:7101,http://n2:7102") as client:
-        async with client.session(ttl="10s") as session:
-            async with session.lock("orders", wait="30s") as lock:
-                ...                              # send lock.token with every write
+        async with client.lock("orders", wait="30s") as lock:
+            ...                                  # send lock.token with every write
 
-The objects returned by `session`, `fifo`, `room`, `tube`, `runner` and so on renew, wait and release by
+The objects returned by `lock`, `session`, `fifo`, `room`, `tube`, `runner` and so on renew, wait and release by
 themselves. The other methods (`open_session`, `acquire`, …) send one request each, for programs that
 manage sessions themselves.
 
@@ -24,9 +23,11 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from coterie.api.schema.durations import Length
+from coterie.client.base import BaseClient
 from coterie.client.fifos import Fifo
 from coterie.client.jobs import Job, Tube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
 from coterie.client.rooms import Room
@@ -42,12 +43,10 @@ from coterie.client.rpc.responses import (
     Explained,
     LeaderView,
     LockGranted,
-    LockView,
     RevokeStatus,
     TokenChecked,
 )
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
-from coterie.client.semaphores import Semaphore
 from coterie.client.session import Session
 from coterie.client.tasks import Pool
 from coterie.client.tickets import Resource
@@ -58,7 +57,7 @@ from coterie.client.workers.service import Handler
 from coterie.client.workers.worker import OnError, Worker
 
 
-class Client:
+class Client(BaseClient):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
@@ -80,7 +79,7 @@ class Client:
 
     Examples:
         >>> async with Client("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
-        ...     async with client.session() as session, session.lock("orders") as lock:
+        ...     async with client.lock("orders") as lock:
         ...         print(lock.state)
         held
     """
@@ -104,6 +103,7 @@ class Client:
     def _use(self, connection: Connection) -> None:
         self._connection = connection
         self._new_lease = partial(SessionLease, connection, KeepaliveBatcher(connection))
+        self._managed = ManagedSession(self._new_lease)
 
     async def __aenter__(self) -> Self:
         return self
@@ -112,7 +112,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close all sessions made by `session`, then all connections. Can be called again.
+        """Release all locks and close all sessions made by `session`, then all connections. Can be called again.
 
         Sessions opened by `open_session` stay open; close them with `close_session`. Requests in
         progress have a few seconds to finish. After that, every use of the client raises a
@@ -163,17 +163,8 @@ class Client:
             )
         )
 
-    def semaphore(self, name: str) -> Semaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
-
-        Examples:
-            >>> await client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-        """
-        return Semaphore(self._connection, name)
-
     def resource(self, name: str) -> Resource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+        """Return a resource, to read its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1")
@@ -493,15 +484,6 @@ class Client:
         """
         request = operations.check_lock(name, token=token)
         return await self._connection.send(request, timeout_ms=timeout_ms)
-
-    async def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
-
-        Examples:
-            >>> await client.lock("orders")
-            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
-        """
-        return await self._connection.send(operations.get_lock(name), timeout_ms=timeout_ms)
 
     async def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
         """Return the state of the cluster, as the responding node sees it.

@@ -10,12 +10,13 @@ from typing import Any, ClassVar
 from coterie.api.schema.durations import Length
 from coterie.client.leases.grants import RETRY_PAUSE_MS, HeldBySession
 from coterie.client.leases.held import Grant
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SessionLease
 from coterie.client.refusals import GrantEnded
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.responses import LocksGranted, RevokedGrant, SessionHold
+from coterie.client.rpc.responses import LocksGranted, LockView, RevokedGrant, SessionHold
 from coterie.errors import CoterieError, Refused
 
 # Prefix of the locks behind elections.
@@ -39,7 +40,7 @@ class Lock(HeldBySession):
 
     def __init__(
         self,
-        session: SessionLease,
+        session: SessionLease | ManagedSession,
         name: str,
         *,
         wait: Length = "30s",
@@ -57,6 +58,15 @@ class Lock(HeldBySession):
     def is_shared(self) -> bool:
         """Whether other readers can hold it at the same time."""
         return self._is_shared
+
+    async def show(self, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters.
+
+        Examples:
+            >>> await client.lock("orders").show()
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return await self._connection.send(operations.get_lock(self.name), timeout_ms=timeout_ms)
 
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
         mode = "shared" if self._is_shared else None
@@ -87,7 +97,7 @@ class Lock(HeldBySession):
     async def _may_join(self, grant: Grant) -> bool:
         # Beside a shared grant, the first waiter is a writer. Readers that always overlap would starve it.
         try:
-            view = await self._connection.send(operations.get_lock(self.name))
+            view = await self.show()
         except CoterieError:
             return False
         is_held = view.more_holders > 0 or any(one.token == grant.token for one in view.holders)

@@ -1,4 +1,4 @@
-"""The base of objects that a client uses by name: semaphores, tubes, pools and so on."""
+"""The base of objects that a client uses by name: resources, tubes, pools and so on."""
 
 from __future__ import annotations
 

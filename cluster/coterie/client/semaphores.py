@@ -9,56 +9,13 @@ from typing import Any, ClassVar
 from coterie.api.schema.durations import Length
 from coterie.client.leases.grants import NOT_HELD, HeldBySession
 from coterie.client.leases.held import Grant
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SessionLease
-from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView
 from coterie.errors import Refused
-
-
-class Semaphore(BaseObject):
-    """A semaphore: its limit, holders and waiters.
-
-    Examples:
-        >>> await client.semaphore("gpus").set_limit(4)
-        SemaphoreSet(name='gpus', limit=4, ...)
-    """
-
-    async def set_limit(self, limit: int) -> SemaphoreSet:
-        """Create the semaphore, or change its limit. Current holders keep their units.
-
-        Examples:
-            >>> await client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-        """
-        return await self._connection.send(operations.set_semaphore(self.name, limit=limit))
-
-    async def show(self) -> SemaphoreView:
-        """Return the limit, holders and waiters.
-
-        Raises:
-            SemaphoreNotFound: its limit was never set.
-
-        Examples:
-            >>> settings = await client.semaphore("gpus").set_limit(4)
-            >>> await client.semaphore("gpus").show()
-            SemaphoreView(name='gpus', limit=4, ...holders=[], ...)
-        """
-        return await self._connection.send(operations.get_semaphore(self.name))
-
-    async def delete(self) -> None:
-        """Delete the semaphore.
-
-        Raises:
-            SemaphoreInUse: it has holders or waiters.
-
-        Examples:
-            >>> settings = await client.semaphore("gpus").set_limit(4)
-            >>> await client.semaphore("gpus").delete()
-        """
-        await self._connection.call(operations.delete_semaphore(self.name))
 
 
 class Units(HeldBySession):
@@ -75,7 +32,7 @@ class Units(HeldBySession):
 
     def __init__(
         self,
-        session: SessionLease,
+        session: SessionLease | ManagedSession,
         name: str,
         units: int = 1,
         *,
@@ -167,3 +124,46 @@ class Units(HeldBySession):
     async def _is_valid(self, grant: Grant) -> bool:
         request = operations.check_semaphore(self.name, token=grant.token)
         return (await self._connection.send(request)).valid
+
+
+class Semaphore(Units):
+    """A semaphore: its limit, holders and waiters, and units on the session that the client manages.
+
+    Examples:
+        >>> await client.semaphore("gpus").set_limit(4)
+        SemaphoreSet(name='gpus', limit=4, ...)
+    """
+
+    async def set_limit(self, limit: int) -> SemaphoreSet:
+        """Create the semaphore, or change its limit. Current holders keep their units.
+
+        Examples:
+            >>> await client.semaphore("gpus").set_limit(4)
+            SemaphoreSet(name='gpus', limit=4, ...)
+        """
+        return await self._connection.send(operations.set_semaphore(self.name, limit=limit))
+
+    async def show(self) -> SemaphoreView:
+        """Return the limit, holders and waiters.
+
+        Raises:
+            SemaphoreNotFound: its limit was never set.
+
+        Examples:
+            >>> settings = await client.semaphore("gpus").set_limit(4)
+            >>> await client.semaphore("gpus").show()
+            SemaphoreView(name='gpus', limit=4, ...holders=[], ...)
+        """
+        return await self._connection.send(operations.get_semaphore(self.name))
+
+    async def delete(self) -> None:
+        """Delete the semaphore.
+
+        Raises:
+            SemaphoreInUse: it has holders or waiters.
+
+        Examples:
+            >>> settings = await client.semaphore("gpus").set_limit(4)
+            >>> await client.semaphore("gpus").delete()
+        """
+        await self._connection.call(operations.delete_semaphore(self.name))

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 from coterie.api.schema.durations import Length
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.held import Grant, Held
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import LeaseRenewer, OnState, call_safely
 from coterie.client.leases.session import SessionLease
 from coterie.client.objects import BaseObject
@@ -63,7 +64,7 @@ class Claim(HeldBySession):
 
     def __init__(
         self,
-        session: SessionLease,
+        session: SessionLease | ManagedSession,
         name: str,
         ticket: str | None = None,
         *,

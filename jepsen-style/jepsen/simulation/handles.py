@@ -15,6 +15,7 @@ import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from structlog.processors import format_exc_info
 from structlog.testing import capture_logs
@@ -40,7 +41,7 @@ POLL_US = 50 * MS
 TTLS_S = (1.0, 2.0, 4.0)
 _COLLECTIONS = {"lock": "locks", "semaphore": "semaphores", "ticket": "resources"}
 
-Turn = Callable[[Session, float], Awaitable[None]]
+Turn = Callable[[Any, float], Awaitable[None]]
 
 
 @dataclass(eq=False, slots=True)
@@ -184,7 +185,14 @@ class Program:
             for _ in range(self.rng.randint(1, 4)):
                 group.create_task(self._take_turns(session, turns))
 
-    async def _take_turns(self, session: Session, turns: Sequence[Turn]) -> None:
+    async def hold_managed(self) -> None:
+        """Let several tasks acquire things with the session that the client manages."""
+        turns = [self._lock, self._read, self._read, self._units, self._claim]
+        async with asyncio.TaskGroup() as group:
+            for _ in range(self.rng.randint(1, 3)):
+                group.create_task(self._take_turns(self.client, turns))
+
+    async def _take_turns(self, session: Any, turns: Sequence[Turn]) -> None:
         rng = self.rng
         for _ in range(rng.randint(2, 10)):
             turn = rng.choice(turns)
@@ -193,11 +201,11 @@ class Program:
                     await turn(session, rng.choice((0, 1, 10)))
             await self.sleep(0.2)
 
-    async def _lock(self, session: Session, wait_s: float) -> None:
+    async def _lock(self, session: Session | Client, wait_s: float) -> None:
         async with session.lock(self.rng.choice("ab"), wait=wait_s) as lock:
             await self.work(lock, {f"lock {lock.name}": lock.token})
 
-    async def _read(self, session: Session, wait_s: float) -> None:
+    async def _read(self, session: Session | Client, wait_s: float) -> None:
         async with session.lock(self.rng.choice("aaab"), wait=wait_s, shared=True) as lock:
             if any(use.token == lock.token for use in self.holders.uses):
                 self.world.count("handles: shared grants joined")
@@ -207,13 +215,13 @@ class Program:
         async with session.locks("a", "b", wait=wait_s) as locks:
             await self.work(locks, {f"lock {name}": token for name, token in locks.tokens.items()})
 
-    async def _units(self, session: Session, wait_s: float) -> None:
+    async def _units(self, session: Session | Client, wait_s: float) -> None:
         if self.rng.random() < 0.3:
             await self.client.semaphore("s").set_limit(LIMIT)
         async with session.semaphore("s", units=self.rng.randint(1, LIMIT), wait=wait_s) as units:
             await self.work(units, {"semaphore s": units.token}, units.units)
 
-    async def _claim(self, session: Session, wait_s: float) -> None:
+    async def _claim(self, session: Session | Client, wait_s: float) -> None:
         async with session.claim("r", ticket=self.rng.choice((None, "t")), wait=wait_s) as claim:
             await self.work(claim, {f"ticket {claim.ticket}": claim.token})
 
@@ -300,7 +308,11 @@ def running(world: World) -> Iterator[None]:
             Program(world, name, servers, holders) for name in ("operator", "p1", "p2", "p3")
         )
         # Each seed leaves out some activities, so that the others meet more often.
-        names = [name for name in ("hold", "hold", "offer", "lead", "serve") if rng.random() < 0.6]
+        names = [
+            name
+            for name in ("hold", "hold", "hold_managed", "offer", "lead", "serve")
+            if rng.random() < 0.6
+        ]
         for program in programs:
             program.start(*(getattr(program, name) for name in names or ["hold"]))
         operator.start(operator.operate, *([operator.put] if "serve" in names else []))

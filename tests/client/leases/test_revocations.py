@@ -121,12 +121,12 @@ async def test_a_revoked_session_is_closed_when_all_its_work_has_stopped(
     closing = asyncio.create_task(session.close())
     await until(lambda: session.state == "free")
     for _ in range(5):
-        assert (await operator.lock("x")).holders
+        assert (await operator.lock("x").show()).holders
     work.may_end.set()
     with pytest.raises(LockLost, match=r"was revoked \(retired\)"):
         await work.task
     await closing
-    assert not (await operator.lock("x")).holders
+    assert not (await operator.lock("x").show()).holders
 
 
 @pytest.mark.parametrize("force", [False, True])
@@ -238,10 +238,10 @@ async def test_a_revoked_lock_does_not_give_away_the_others(
     closing = asyncio.create_task(session.close())
     await sibling.stops.wait()
     for _ in range(5):
-        assert (await operator.lock("other")).holders
+        assert (await operator.lock("other").show()).holders
     sibling.may_end.set()
     await asyncio.gather(closing, sibling.task, return_exceptions=True)
-    assert not (await operator.lock("other")).holders
+    assert not (await operator.lock("other").show()).holders
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"])

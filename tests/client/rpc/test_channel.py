@@ -97,7 +97,7 @@ async def test_a_full_message_is_sent_immediately(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster can then work on it while the client makes its next requests."""
-    await client.lock("opens the channel")
+    await client.lock("opens the channel").show()
     steps: list[str] = []
     write = channel.Channel._write
 
@@ -107,7 +107,7 @@ async def test_a_full_message_is_sent_immediately(
 
     async def read() -> None:
         steps.append("request")
-        await client.lock("orders")
+        await client.lock("orders").show()
 
     monkeypatch.setattr(channel.Channel, "_write", record)
     await asyncio.gather(*(read() for _ in range(channel.ITEMS_PER_MESSAGE + 1)))
@@ -166,7 +166,7 @@ async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
     await until(lambda: node.parked)
     waiting.cancel()
     await until(lambda: not node.machine.core.parked)
-    assert ((await client.lock("orders")).waiters, proxy.opened) == ([], 1)
+    assert ((await client.lock("orders").show()).waiters, proxy.opened) == ([], 1)
 
 
 async def test_a_sent_request_without_a_key_is_not_repeated(proxy: Proxy, client: Client) -> None:
@@ -253,7 +253,7 @@ async def test_a_client_can_be_closed_while_its_channel_connects(
     client: Client, iterations: int
 ) -> None:
     """In one of these iterations, uvloop does not report the end of the connection."""
-    call = asyncio.create_task(client.lock("orders"))
+    call = asyncio.create_task(client.lock("orders").show())
     for _ in range(iterations):
         await asyncio.sleep(0)
     closing = asyncio.create_task(client.close())

@@ -243,7 +243,7 @@ def test_a_callback_that_exits_does_not_end_the_loop() -> None:
         coterie.cut(client)
         coterie.advance("8s")
         coterie.heal(client)
-        assert client.lock("orders").holders == []
+        assert client.lock("orders").show().holders == []
         with session.lock("orders") as lock:
             assert lock.check()
     assert reported == ["grace", "held"]
@@ -406,7 +406,7 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
         await happening
     assert (process.returncode, notified) == (0, b"")
     async with Client(served.endpoint) as client:
-        while (await client.lock("left")).holders:
+        while (await client.lock("left").show()).holders:
             await asyncio.sleep(0.01)
 
 

@@ -40,7 +40,7 @@ async def test_deployments_take_turns(cluster: Cluster, tmp_path: Path) -> None:
         second = await programs.start("second", *deploy, *PLAYBOOK, **ANSIBLE)
 
         async def is_waiting() -> bool:
-            return bool((await client.lock("deploy/production")).waiters)
+            return bool((await client.lock("deploy/production").show()).waiters)
 
         await until(is_waiting, "the second deployment waits")
         assert not ledger.exists()

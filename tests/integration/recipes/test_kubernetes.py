@@ -60,7 +60,7 @@ async def test_another_pod_takes_over(cluster: Cluster, tmp_path: Path) -> None:
         await pod.end()
         del pods[pod]
         assert await leaders() == []
-        [holder] = (await client.lock("election/reports")).holders
+        [holder] = (await client.lock("election/reports").show()).holders
         await client.close_session(holder.session)
 
         [(_, third)] = await until(leaders, "the third leader")

@@ -144,7 +144,7 @@ class Tour:
 
     async def _check_holder(self, third: Client, grant: LockGranted) -> None:
         await self._step("Ask n3 who holds the lock.")
-        lock = await third.lock(LOCK)
+        lock = await third.lock(LOCK).show()
         held = [(holder.session, holder.token) for holder in lock.holders]
         if held != [(grant.session, grant.token)]:
             raise DemoFailed(f"n3 reports other holders than {grant}: {held}")
@@ -174,10 +174,10 @@ class Tour:
 
     async def _until_waiting(self, client: Client) -> None:
         async with asyncio.timeout(STEP_TIMEOUT_S):
-            waiters = (await client.lock(LOCK)).waiters
+            waiters = (await client.lock(LOCK).show()).waiters
             while not waiters:
                 await asyncio.sleep(0.02)
-                waiters = (await client.lock(LOCK)).waiters
+                waiters = (await client.lock(LOCK).show()).waiters
 
     async def _stop(self) -> None:
         await self._step("Stop the nodes. They complete the requests in progress first.")

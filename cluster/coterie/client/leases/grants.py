@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast
 from coterie.api.schema.durations import Length, wait_ms_of
 from coterie.client.leases.held import Acquirable, Grant
 from coterie.client.leases.local_locks import LocalHold
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.refusals import GrantEnded, LockHeld
@@ -37,10 +38,18 @@ class HeldBySession(Acquirable):
     previous request is known. Readers of a shared lock use one grant, which the last of them releases.
     """
 
-    def __init__(self, session: SessionLease, name: str, *, wait: Length, on_state: OnState | None):
+    def __init__(
+        self,
+        session: SessionLease | ManagedSession,
+        name: str,
+        *,
+        wait: Length,
+        on_state: OnState | None,
+    ):
         super().__init__(name, on_state=on_state)
-        self._session = session
-        self._connection = session.connection
+        self._managed = session if isinstance(session, ManagedSession) else None
+        self._session = session.lease if isinstance(session, ManagedSession) else session
+        self._connection = self._session.connection
         self._wait_ms = wait_ms_of(wait)
 
     def _clear(self) -> None:
@@ -115,6 +124,22 @@ class HeldBySession(Acquirable):
     async def _acquire(self, wait: Length | None) -> int:
         clock = self._connection.clock
         until_ms = clock() + (self._wait_ms if wait is None else wait_ms_of(wait))
+        if self._managed is None:
+            return await self._acquire_until(until_ms)
+        is_first = True
+        while True:
+            if (session := await self._managed.current()) is not self._session:
+                self._session.held.discard(self)
+                self._session = session
+            try:
+                return await self._acquire_until(until_ms)
+            except LockLost:
+                # Nothing was used under the lost session, so the wait continues with the next one.
+                if session.state != "lost" or not (is_first or clock() < until_ms):
+                    raise
+            is_first = False
+
+    async def _acquire_until(self, until_ms: int) -> int:
         renewer = self._renewer
         if renewer.state == "lost":
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.

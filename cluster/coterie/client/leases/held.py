@@ -433,6 +433,10 @@ class HeldObjects:
         """Add an object that has a grant."""
         self._objects.add(held)
 
+    def discard(self, held: Held) -> None:
+        """Remove an object that continues with another session."""
+        self._objects.discard(held)
+
     def grants(self) -> list[tuple[Held, Grant]]:
         """Return the objects that have a grant now, each with its grant."""
         return [(each, grant) for each in self._objects if (grant := each._grant)]

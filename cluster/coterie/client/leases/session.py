@@ -171,6 +171,14 @@ class SessionLease:
         )
         await asyncio.wait({closing})
 
+    async def close_when_unused(self) -> None:
+        """Close a lost session when all holders have stopped; if they do not, it ends with its TTL."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.ttl_ms / 1_000):
+                while self.held.grants():  # noqa: ASYNC110 - also threads
+                    await asyncio.sleep(STOP_CHECK_S)
+            await self.close()
+
     async def _open(self) -> OpenedSession:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):

@@ -1,9 +1,8 @@
 """The client for synchronous code.
 
     with SyncClient("http://n1:7101,http://n2:7102") as client:
-        with client.session(ttl="10s") as session:
-            with session.lock("orders", wait="30s") as lock:
-                write(order, lock.token)
+        with client.lock("orders", wait="30s") as lock:
+            write(order, lock.token)
 
 Every call runs the method of the same name of the asyncio client, in a background thread. The
 difference is that a thread cannot be cancelled. When a lock is lost, `on_state` is called in the

@@ -551,6 +551,15 @@ class SyncLock(SyncHeldBySession):
         """Whether other readers can hold it at the same time."""
         return self._inner.is_shared
 
+    def show(self, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters.
+
+        Examples:
+            >>> client.lock("orders").show()
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return self._portal.run(self._inner.show(timeout_ms=timeout_ms))
+
 
 class SyncLocks(SyncHeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
@@ -759,12 +768,89 @@ class SyncClient(ClientMixin):
 
     Examples:
         >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
-        ...     with client.session() as session, session.lock("orders") as lock:
+        ...     with client.lock("orders") as lock:
         ...         print(lock.state)
         held
     """
 
     _inner: Client
+
+    def lock(
+        self,
+        name: str,
+        *,
+        wait: Length = "30s",
+        shared: bool = False,
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncLock:
+        """Return a lock, to be acquired by `with` or `acquire`, or to be read by `show`.
+
+        It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
+        threads exclude each other like different clients. The arguments are those of `Session.lock`.
+
+        Examples:
+            >>> with client.lock("orders", wait="1m") as lock:
+            ...     print(lock.state)
+            held
+        """
+        return SyncLock(
+            self._portal,
+            self._inner.lock(
+                name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        units: int = 1,
+        wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncSemaphore:
+        """Return a semaphore, to set or read its limit, or to acquire units like a `lock`.
+
+        The arguments are those of `Session.semaphore`.
+
+        Examples:
+            >>> client.semaphore("gpus").set_limit(4)
+            SemaphoreSet(name='gpus', limit=4, ...)
+            >>> with client.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
+        """
+        return SyncSemaphore(
+            self._portal,
+            self._inner.semaphore(
+                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def claim(
+        self,
+        resource: str,
+        *,
+        ticket: str | None = None,
+        wait: Length = "30s",
+        on_state: OnState | None = None,
+    ) -> SyncClaim:
+        """Return a claim on a ticket, to be acquired like a `lock`.
+
+        The arguments are those of `Session.claim`.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> with client.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
+        """
+        return SyncClaim(
+            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
+        )
 
     def __init__(
         self,
@@ -821,17 +907,8 @@ class SyncClient(ClientMixin):
             ),
         )
 
-    def semaphore(self, name: str) -> SyncSemaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
-
-        Examples:
-            >>> client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-        """
-        return SyncSemaphore(self._portal, self._inner.semaphore(name))
-
     def resource(self, name: str) -> SyncResource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+        """Return a resource, to read its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
@@ -1158,15 +1235,6 @@ class SyncClient(ClientMixin):
         """
         return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
 
-    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
-
-        Examples:
-            >>> client.lock("orders")
-            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
-        """
-        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
-
     def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
         """Return the state of the cluster, as the responding node sees it.
 
@@ -1285,8 +1353,8 @@ class SyncClient(ClientMixin):
         return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
 
 
-class SyncSemaphore(Handle):
-    """A semaphore: its limit, holders and waiters.
+class SyncSemaphore(SyncUnits):
+    """A semaphore: its limit, holders and waiters, and units on the session that the client manages.
 
     Examples:
         >>> client.semaphore("gpus").set_limit(4)
@@ -1294,11 +1362,6 @@ class SyncSemaphore(Handle):
     """
 
     _inner: Semaphore
-
-    @property
-    def name(self) -> str:
-        """Its name."""
-        return self._inner.name
 
     def set_limit(self, limit: int) -> SemaphoreSet:
         """Create the semaphore, or change its limit. Current holders keep their units.

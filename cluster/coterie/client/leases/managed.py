@@ -1,0 +1,48 @@
+"""The session of `client.lock`, `client.semaphore` and `client.claim`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+
+from coterie.client.leases.lease import LeaseState
+from coterie.client.leases.session import SessionLease
+from coterie.client.rpc.retry import ClientClosed
+
+
+class ManagedSession:
+    """A session that is opened at its first use, and replaced when it is lost or the process has forked.
+
+    Attributes:
+        lease: the newest session; it may not be open.
+    """
+
+    def __init__(self, new_lease: Callable[..., SessionLease]) -> None:
+        self._new_lease = new_lease
+        self.lease = new_lease()
+        self._opening: tuple[int, asyncio.Task[None]] | None = None
+
+    async def current(self) -> SessionLease:
+        """Return an open session. Callers at the same time share the request that opens one."""
+        if self.lease.state in {"free", "lost"}:
+            if self._opening is None or self._opening[0] != os.getpid() or self._opening[1].done():
+                task = self.lease.connection.in_background(self._open())
+                # All callers may have been cancelled.
+                task.add_done_callback(lambda _: task.cancelled() or task.exception())
+                self._opening = os.getpid(), task
+            opening = self._opening[1]
+            await asyncio.wait({opening})
+            if opening.cancelled():
+                raise ClientClosed
+            opening.result()
+        return self.lease
+
+    async def _open(self) -> None:
+        def on_state(state: LeaseState) -> None:
+            if state == "lost":
+                lease.connection.until_closed(lease.close_when_unused())
+
+        lease = self._new_lease(owner="process", on_state=on_state)
+        await lease.open(None)
+        self.lease = lease

@@ -1,0 +1,120 @@
+"""Locks, semaphores and claims on the session that the client manages."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from coterie import Client, ClientClosed, LockLost, SyncClient
+from coterie.testing.served_node import ServedNode
+from tests.cli.running import clean_environ
+from tests.polling import until
+
+
+@pytest.fixture
+async def client(served: ServedNode) -> AsyncIterator[Client]:
+    """A client."""
+    async with Client(served.endpoint) as client:
+        yield client
+
+
+def sessions(served: ServedNode) -> list[str]:
+    """Return the ids of all sessions."""
+    return [each.id for each in served.node.machine.sessions]
+
+
+async def test_tasks_use_one_session_and_exclude_each_other(
+    served: ServedNode, client: Client
+) -> None:
+    """The session is opened by the first acquire, and closed with the client."""
+
+    async def work() -> int:
+        async with client.lock("orders") as lock:
+            assert await lock.check()
+            return lock.token
+
+    assert (await client.lock("orders").show()).holders == sessions(served) == []
+    assert len(set(await asyncio.gather(*(work() for _ in range(5))))) == 5
+    assert len(sessions(served)) == 1
+    await client.close()
+    assert sessions(served) == []
+    with pytest.raises(ClientClosed):
+        await work()
+
+
+async def test_threads_exclude_each_other(served: ServedNode) -> None:
+    """The session outlives the thread that has opened it."""
+
+    def work(client: SyncClient) -> int:
+        with client.lock("orders") as lock, client.semaphore("gpus", units=2) as gpus:
+            assert lock.check()
+            assert gpus.show().free == 1
+            return lock.token
+
+    def run() -> None:
+        with SyncClient(served.endpoint) as client:
+            client.semaphore("gpus").set_limit(3)
+            for _ in range(2):
+                with ThreadPoolExecutor(4) as pool:
+                    assert len(set(pool.map(work, [client] * 8))) == 8
+            assert len(sessions(served)) == 1
+
+    await asyncio.to_thread(run)
+
+
+async def test_a_lost_session_is_replaced(served: ServedNode, client: Client) -> None:
+    """The holder is stopped first. A waiter continues, and the object can be used again."""
+    lock = client.lock("orders")
+    await lock.acquire()
+    [first] = sessions(served)
+    waiting = asyncio.create_task(client.lock("orders").acquire())
+    await client.revoke_session(first)
+    await until(lambda: served.node.parked)
+    assert (lock.state, first in sessions(served)) == ("lost", True)
+    with pytest.raises(LockLost):
+        await lock.release()
+    await waiting
+    await until(lambda: first not in sessions(served))
+    await client.close_session(*sessions(served))
+    async with lock:
+        assert await lock.check()
+
+
+async def test_a_claim(client: Client) -> None:
+    """It needs no session either."""
+    async with client.session() as provider:
+        await provider.issue("printers", "floor-1", "10.0.0.7")
+        async with client.claim("printers") as claim:
+            assert claim.data == "10.0.0.7"
+
+
+FORK = """
+import os, sys
+from coterie import LockHeld, SyncClient
+
+with SyncClient(sys.argv[1]) as client, client.lock("orders", wait=0) as lock:
+    if (child := os.fork()) == 0:
+        try:
+            client.lock("orders", wait=0).acquire()
+        except LockHeld:
+            with client.lock("other") as other:
+                print(lock.state, other.state, flush=True)
+        client.close()
+        os._exit(0)
+    os.waitpid(child, 0)
+    print(lock.check())
+"""
+
+
+async def test_a_fork_has_its_own_session(served: ServedNode) -> None:
+    """With the session of its parent, it would get the parent's lock."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-c", FORK, served.endpoint),
+        env=clean_environ(),
+        stdout=asyncio.subprocess.PIPE,
+    )
+    assert (await process.communicate())[0] == b"lost held\nTrue\n"
