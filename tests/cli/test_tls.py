@@ -19,6 +19,15 @@ from tests.cli.running import clean_environ, finish
 REPOSITORY = Path(__file__).parents[2]
 
 
+async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy one direction of a connection."""
+    with contextlib.suppress(OSError):
+        while data := await reader.read(65_536):
+            writer.write(data)
+            await writer.drain()
+    writer.close()
+
+
 @contextlib.asynccontextmanager
 async def tls_before(endpoint: str, certificate: trustme.LeafCert) -> AsyncIterator[str]:
     """Run a TLS proxy, and yield its `host:port`."""
@@ -26,13 +35,6 @@ async def tls_before(endpoint: str, certificate: trustme.LeafCert) -> AsyncItera
     certificate.configure_cert(context)
     host, _, port = endpoint.rpartition(":")
     ways: set[asyncio.Task[None]] = set()
-
-    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            while data := await reader.read(65_536):
-                writer.write(data)
-                await writer.drain()
-        writer.close()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         there_reader, there_writer = await asyncio.open_connection(host, int(port))
@@ -158,3 +160,36 @@ async def test_a_file_without_certificates_is_refused(tmp_path: Path) -> None:
     assert code == 2
     assert "'--ca'" in err
     assert "; use a PEM file" in err
+
+
+@pytest.mark.parametrize("way", ["direct", "proxy", "no_proxy"])
+async def test_the_sdk_and_the_command_line_read_the_same_variables(
+    places: tuple[str, str, str], monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    """The proxy needs a password. A program that names an HTTP endpoint ignores the variables."""
+    plain, secure, authority = places
+    tunnels: list[bytes] = []
+
+    async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readuntil(b"\r\n\r\n")
+        assert b"Basic bWU6cEBzcw==" in head
+        tunnels.append(head.split()[1])
+        back, onwards = await asyncio.open_connection(*secure.split(":"))
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        await asyncio.gather(pass_on(reader, onwards), pass_on(back, writer))
+
+    async with await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy:
+        variables = {"COTERIE_ENDPOINTS": secure, "COTERIE_CA": authority}
+        if way != "direct":
+            variables["HTTPS_PROXY"] = f"me:p%40ss@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+            variables["NO_PROXY"] = "127.0.0.1" if way == "no_proxy" else "example.com"
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        expected = {secure.encode()} if way == "proxy" else set()
+        async with Client(timeout_ms=2_000) as client, client.lock("orders"):
+            assert set(tunnels) == expected
+        tunnels.clear()
+        code, _, err = await finish("locks", "show", "orders", environ=clean_environ(**variables))
+        assert (code, set(tunnels)) == (0, expected), err
+        async with Client(f"http://{plain}") as client:
+            await client.cluster()

@@ -46,7 +46,7 @@ from coterie.client.rpc.responses import (
     RevokeStatus,
     TokenChecked,
 )
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
+from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
 from coterie.client.tasks import Pool
 from coterie.client.tickets import Resource
@@ -61,13 +61,14 @@ class Client(BaseClient):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
-        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas.
+        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas;
+            by default, those in COTERIE_ENDPOINTS, or else ports 7101 to 7103 of this machine.
         policy: retry policy.
         timeout_ms: default time limit of a call, without the time that it waits in a queue.
         clock: a monotonic clock in ms.
         tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
-            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. Without it,
-            `https://` endpoints are verified against the system's certificate authorities.
+            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. By default,
+            the files in COTERIE_CA, COTERIE_CERT and COTERIE_CERT_KEY, or else the system's authorities.
         token: access token, or a `Path` of a file that contains it; by default, that of the environment
             variable COTERIE_ACCESS_TOKEN, or of the file in COTERIE_ACCESS_TOKEN_FILE.
 
@@ -86,7 +87,7 @@ class Client(BaseClient):
 
     def __init__(
         self,
-        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
+        endpoints: str | Iterable[str] | None = None,
         *,
         policy: Policy | None = None,
         timeout_ms: int = 10_000,

@@ -31,6 +31,7 @@ from coterie.cli.support.options import (
 )
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.environment import proxy_for
 
 if TYPE_CHECKING:
     from coterie.storage.backups import BackupInfo
@@ -254,8 +255,9 @@ def _pieces(url: str) -> Iterator[bytes]:
     import urllib.error
     import urllib.request
 
+    proxies = {"https": proxy} if (proxy := proxy_for(url)) else {}
     opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls_context())
+        urllib.request.ProxyHandler(proxies), urllib.request.HTTPSHandler(context=tls_context())
     )
     try:
         target = url + operations.get_cluster_backup.path

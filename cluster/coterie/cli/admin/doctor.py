@@ -26,6 +26,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import dump, format_of, styled
 from coterie.client.rpc import operations
+from coterie.client.rpc.environment import proxy_for
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.config import settings
@@ -188,7 +189,9 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
         for node, url in urls.items():
             try:
-                async with http.get(url + operations.get_liveness.path) as response:
+                async with http.get(
+                    url + operations.get_liveness.path, proxy=proxy_for(url)
+                ) as response:
                     date = parsedate_to_datetime(response.headers["Date"])
             except (aiohttp.ClientError, TimeoutError, OSError, KeyError, ValueError):
                 continue

@@ -23,6 +23,7 @@ from coterie.cli.support.options import (
 from coterie.cli.support.rendering import cell_of, heading_of, styled, table
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.environment import proxy_for
 
 if TYPE_CHECKING:
     import aiohttp
@@ -163,7 +164,7 @@ async def _get(http: aiohttp.ClientSession, url: str) -> Any:
     import aiohttp
 
     try:
-        async with http.get(url) as response:
+        async with http.get(url, proxy=proxy_for(url)) as response:
             if response.status != 200:
                 return None
             text = await response.text()

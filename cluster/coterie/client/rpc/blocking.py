@@ -6,6 +6,7 @@ This is for short programs such as the command line: importing aiohttp would tak
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import http.client
 import socket
@@ -14,13 +15,14 @@ import threading
 from collections.abc import Iterable, Mapping
 from queue import Empty, SimpleQueue
 from typing import cast
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.environment import proxy_for
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
@@ -196,7 +198,10 @@ class BlockingClient:
         url = urlsplit(step.endpoint)
         host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
         try:
-            made = socket.create_connection((host, port), step.connect_ms / 1_000)
+            if (proxy := proxy_for(step.endpoint)) is None:
+                made = socket.create_connection((host, port), step.connect_ms / 1_000)
+            else:
+                made = _tunnel(proxy, host, port, step.connect_ms / 1_000)
         except TimeoutError as error:
             raise AttemptFailed("unsent", f"no connection within {step.connect_ms} ms") from error
         except OSError as error:
@@ -212,6 +217,24 @@ class BlockingClient:
         except OSError as error:
             made.close()
             raise AttemptFailed("unsent", _reason(error)) from error
+
+
+def _tunnel(proxy: str, host: str, port: int, timeout_s: float) -> socket.socket:
+    """Return a connection through an HTTP proxy."""
+    url, headers = urlsplit(proxy), {}
+    if url.scheme != "http":
+        raise AttemptFailed("unsent", f"HTTPS_PROXY: unsupported scheme {url.scheme}; use http://")
+    if url.username is not None:
+        credentials = unquote(f"{url.username}:{url.password or ''}").encode()
+        headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
+    connection = http.client.HTTPConnection(url.hostname or "", url.port, timeout_s)
+    connection.set_tunnel(host, port, headers)
+    try:
+        connection.connect()
+    except (OSError, http.client.HTTPException) as error:
+        connection.close()
+        raise AttemptFailed("unsent", f"HTTPS_PROXY: {_reason(error)}") from error
+    return cast("socket.socket", connection.sock)
 
 
 def _left_s(until_ms: int) -> float:

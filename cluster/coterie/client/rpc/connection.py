@@ -24,6 +24,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.environment import endpoints_and_tls, proxy_for
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
@@ -34,7 +35,6 @@ from coterie.client.rpc.retry import (
     Endpoints,
     Policy,
     error_of,
-    parse_endpoints,
     problem_in,
 )
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
@@ -79,7 +79,7 @@ class Connection:
 
     def __init__(
         self,
-        endpoints: str | Iterable[str],
+        endpoints: str | Iterable[str] | None,
         *,
         policy: Policy | None = None,
         timeout_ms: int = 10_000,
@@ -87,9 +87,8 @@ class Connection:
         tls: ssl.SSLContext | str | Path | None = None,
         token: str | Path | None = None,
     ):
-        text = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
-        self._endpoints = Endpoints(parse_endpoints(text, is_secure=tls is not None))
-        self._tls = ssl.create_default_context(cafile=tls) if isinstance(tls, str | Path) else tls
+        urls, self._tls = endpoints_and_tls(endpoints, tls)
+        self._endpoints = Endpoints(urls)
         self._token = token
         self._policy = Policy() if policy is None else policy
         self._timeout_ms = timeout_ms
@@ -272,6 +271,7 @@ class Connection:
                         headers=authorization(self._token) | expected,
                         timeout=timeout,
                         allow_redirects=False,
+                        proxy=proxy_for(endpoint),
                     )
                 async with opening as response:
                     polls[watch] = response.close

@@ -24,6 +24,7 @@ from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
+from coterie.client.rpc.environment import proxy_for
 from coterie.client.rpc.exchange import Exchange, wake
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.retry import (
@@ -247,6 +248,9 @@ class Transport:
                 return channel
         if not self._uses_channels or now < self._http_until.get(sent.endpoint, 0.0):
             return None
+        if proxy_for(sent.endpoint) is not None:
+            self._use_http(sent.endpoint)
+            return None
         # If it does not open, half of the time is left for HTTP.
         open_s = min(sent.connect_ms, sent.timeout_ms / 2) / 1_000
         callbacks = ChannelCallbacks(
@@ -304,6 +308,7 @@ class Transport:
                 data=sent.body,
                 timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=connect_s),
                 allow_redirects=False,
+                proxy=proxy_for(sent.endpoint),
             ) as response:
                 result = response.status, response.headers, await read_body(response)
         except (aiohttp.ClientError, OSError) as error:
@@ -371,6 +376,8 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
 
 def _reason(error: Exception) -> str:
     """Return a short reason for an error. The caller adds the address."""
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"HTTPS_PROXY: {error.status} {error.message}"
     if not isinstance(error, aiohttp.ClientConnectorError) or isinstance(
         error, aiohttp.ClientSSLError
     ):
@@ -378,11 +385,17 @@ def _reason(error: Exception) -> str:
     number = error.os_error.errno
     # Numbers below 0 are errors of name resolution, which have their own text.
     reason = os.strerror(number) if number and number > 0 else error.os_error.strerror
-    return reason.lower() if reason else str(error)
+    prefix = "HTTPS_PROXY: " if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
+    return prefix + (reason.lower() if reason else str(error))
 
 
 def _failure_kind(error: Exception) -> FailureKind:
     """Return how an exchange failed. Without a connection, nothing was sent."""
-    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+    if isinstance(
+        error,
+        aiohttp.ClientConnectorError
+        | aiohttp.ConnectionTimeoutError
+        | aiohttp.ClientHttpProxyError,
+    ):
         return "unsent"
     return "late" if isinstance(error, TimeoutError) else "lost"

@@ -1,0 +1,55 @@
+"""The environment variables that the SDK and the command line share; `authorization.py` has the token."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
+
+if TYPE_CHECKING:
+    import ssl
+
+
+def endpoints_and_tls(
+    endpoints: str | Iterable[str] | None, tls: ssl.SSLContext | str | Path | None
+) -> tuple[tuple[str, ...], ssl.SSLContext | None]:
+    """Return the base URLs and the TLS settings for these arguments of a client."""
+    import ssl  # noqa: PLC0415 - few commands need it
+
+    if endpoints is None:
+        text = os.environ.get("COTERIE_ENDPOINTS") or DEFAULT_ENDPOINTS
+    else:
+        text = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
+    ca, cert = os.environ.get("COTERIE_CA") or None, os.environ.get("COTERIE_CERT")
+    if isinstance(tls, str | Path):
+        tls, ca = None, str(tls)
+    elif endpoints is not None and "http://" in text:
+        # The program has chosen HTTP; the variables are for another cluster.
+        ca = cert = None
+    urls = parse_endpoints(text, is_secure=bool(tls or ca or cert))
+    if tls is None and (ca or cert):
+        tls = ssl.create_default_context(cafile=ca)
+        if cert:
+            tls.load_cert_chain(cert, os.environ.get("COTERIE_CERT_KEY") or None)
+    return urls, tls
+
+
+def proxy_for(url: str) -> str | None:
+    """Return the URL of the proxy for an HTTPS URL, by HTTPS_PROXY and NO_PROXY; None without one.
+
+    Plain HTTP uses no proxy, which could read and change the requests.
+    """
+    if not url.startswith("https:"):
+        return None
+    proxy = os.environ.get("https_proxy", os.environ.get("HTTPS_PROXY"))
+    if not proxy:
+        return None
+    from urllib.request import proxy_bypass  # noqa: PLC0415 - takes long to import
+
+    if proxy_bypass(urlsplit(url).netloc):
+        return None
+    return proxy if "://" in proxy else f"http://{proxy}"
