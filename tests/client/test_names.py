@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 import coterie
+from coterie.client.refusals import NotFound
+from coterie.client.rpc.requests import Request
+from coterie.testing.served_node import ServedNode
 from tests.docs.pages import PAGES, ROOT
 from tests.docs.test_docstrings import PUBLIC
 
@@ -91,3 +94,12 @@ def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
 def test_the_former_name_of_ensure_held_works() -> None:
     for kind in (coterie.Session, coterie.Lock, coterie.SyncSession, coterie.SyncJob):
         assert kind.demand is kind.ensure_held
+
+
+async def test_the_error_names_a_proxy_that_decodes_slashes(served: ServedNode) -> None:
+    """Nginx does that with `proxy_pass http://up/;`, and the lock of every election has a slash."""
+    async with Client(served.endpoint) as client:
+        with pytest.raises(NotFound, match="a proxy has decoded it"):
+            await client.call(Request("POST", "/v1/locks/election/reports/acquire", {}))
+        with pytest.raises(NotFound, match=r"list all operations$"):
+            await client.call(Request("POST", "/v1/lock/election/reports/acquire", {}))

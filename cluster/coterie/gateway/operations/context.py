@@ -73,10 +73,24 @@ class Context:
         if (route := routes.get("GET" if method == "HEAD" else method)) is not None:
             return route
         if not routes:
-            raise Problem("not_found", "unknown path; /docs and /openapi.json list all operations")
+            detail = "unknown path; /docs and /openapi.json list all operations"
+            if self._may_be_decoded(path):
+                detail += (
+                    ". A slash in a name must arrive as %2F: if you sent it so, a proxy has decoded it"
+                    " (nginx does unless proxy_pass has no path, not even a slash)"
+                )
+            raise Problem("not_found", detail)
         allowed = ", ".join(sorted({*routes, "HEAD"} if "GET" in routes else routes))
         detail = f"{method[:20]} is not supported; use {allowed}"
         raise Problem("method_not_allowed", detail, headers={"Allow": allowed})
+
+    def _may_be_decoded(self, path: str) -> bool:
+        """Return whether a path would be known if the slashes in its first name were encoded."""
+        parts = path.split("/", 16)
+        return any(
+            self.router.find("/".join([*parts[:3], "name", *parts[end:]]))
+            for end in range(5, len(parts) + 1)
+        )
 
     def check_sender(self, head: RequestHead, *, reads_are_safe: bool = True) -> None:
         """Check that a request is from no other web site, and for no other cluster.
