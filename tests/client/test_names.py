@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import coterie
+from coterie.client.aio import Client
 from coterie.client.refusals import NotFound
 from coterie.client.rpc.requests import Request
 from coterie.testing.served_node import ServedNode
