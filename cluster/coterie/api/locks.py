@@ -295,7 +295,7 @@ class LockHolder(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One request in the queue. It is withdrawn after `expires_in_ms`.
+    """One request in the queue. It ends after `expires_in_ms`; its client may then send the next one.
 
     `advice`, with `explain=true`: what must happen before it is granted.
     """

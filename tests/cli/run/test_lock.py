@@ -16,6 +16,7 @@ from aiohttp import web
 from click.testing import CliRunner
 
 from coterie import Client
+from coterie.api.sessions import OpenSession
 from coterie.cli import main
 from coterie.client.rpc.payloads import Payload
 from tests.cli.machine import serving
@@ -401,3 +402,24 @@ class TestArguments:
         async with ProxiedNode() as server:
             environ = clean_environ(COTERIE_ENDPOINTS=server.endpoint)
             assert (await finish("lock", "a", "--", "true", environ=environ))[0] == 0
+
+
+@pytest.mark.parametrize("wait", ["2h", "forever"])
+@pytest.mark.parametrize("command", ["lock", "locks acquire"])
+async def test_a_terminal_shows_the_holder_and_the_position(command: str, wait: str) -> None:
+    """The wait is longer than that of one request may be."""
+    ours, theirs = os.openpty()
+    try:
+        async with ProxiedNode() as server:
+            server.hold("orders")
+            server.served.node.carry_out(OpenSession("mine", 60_000, "mine"))
+            rest = ("--", "true") if command == "lock" else ("--session", *server.sessions)
+            options = ("orders", "--wait", wait, "--endpoints", server.endpoint, *rest)
+            async with coterie(*command.split(), *options, stderr=theirs) as process:
+                holder, _ = server.holder("orders") or ("", 0)
+                await seen_at(ours, f"at position 1, held by session {holder} (other)".encode())
+                server.release("orders")
+                assert await process.wait() == 0
+    finally:
+        os.close(ours)
+        os.close(theirs)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -12,9 +11,8 @@ import click
 
 from coterie.api.schema.durations import MS_MAX, roughly
 from coterie.cli.support.options import echo_err
-from coterie.cli.support.rendering import cell
 from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
-from coterie.client.rpc import operations
+from coterie.cli.support.waiting import with_name
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
 from coterie.errors import CoterieError, Indefinite
@@ -69,7 +67,7 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     echo_err(f"{command}: revoked; ends within {roughly(status['ends_within_ms'])}, or when")
     for holder in holders[:LISTED_MAX]:
         what = "is closed" if kind == "session" else f"releases token {holder['token']}"
-        echo_err(f"  session {_with_name(client, holder['session'])} {what}")
+        echo_err(f"  session {with_name(client, holder['session'])} {what}")
     if len(holders) > LISTED_MAX:
         echo_err(f"  … and {len(holders) - LISTED_MAX} more")
     # With the same key, the cluster reports on the same grants.
@@ -79,12 +77,3 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     except CoterieError as error:
         # A definite error would invite a repeat without the key, which could hit the next holder.
         raise Indefinite(f"cannot wait for the end: {error.detail}", code=error.code) from error
-
-
-def _with_name(client: BlockingClient, session: str) -> str:
-    """Return the id of a session, and its name if the user may read it."""
-    with contextlib.suppress(CoterieError):
-        view = client.call(operations.get_session(session, entries=1)).body
-        if view["name"]:
-            return f"{session} ({cell(view['name'], 200)})"
-    return session

@@ -10,10 +10,11 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
 from coterie.cli.support.exits import hint_for
+from coterie.cli.support.waiting import showing_wait
 from coterie.client.aio import Client
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.lease import LeaseState
@@ -55,6 +56,7 @@ class HoldingRun:
     """
 
     client: Client
+    endpoints: Sequence[str]
     guarded: Guarded
     create: Callable[[Session, OnState], HeldBySession]
     command: Sequence[str]
@@ -102,7 +104,11 @@ class HoldingRun:
             return EXIT_UNREACHABLE
         holding = self.create(session, self._on_state)
         try:
-            await holding.acquire(f"{self.wait_ms}ms")
+            is_shown = self.wait_ms and not self.is_quiet
+            with (
+                showing_wait(self.endpoints, {"session": session.id}) if is_shown else nullcontext()
+            ):
+                await holding.acquire(f"{self.wait_ms}ms")
             self._acquiring = None
             code = await self._run_command(session, holding)
             await holding.release()

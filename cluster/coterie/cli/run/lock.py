@@ -12,6 +12,7 @@ from coterie.cli.primitives.locks import LOCKS
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import (
     Duration,
+    Wait,
     WrapperCommand,
     async_client,
     child_environ,
@@ -34,6 +35,7 @@ EPILOG = """
 Examples:
   coterie lock nightly-backup -- ./backup.sh
   coterie lock deploy --wait 10m -- make deploy
+  coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder and the position
   coterie lock cron/report --wait 0 -q -- ./report   # do nothing if it runs already
 
 The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_TOKEN. The token increases with every grant:
@@ -68,9 +70,9 @@ holding_options = stacked(
     command_argument,
     setting(
         "--wait wait_ms",
-        Duration(0, 3_600_000),
+        Wait(),
         "30s",
-        "How long to wait in the queue; 0: do not wait.",
+        "How long to wait in the queue, or forever; 0: do not wait.",
     ),
     setting(
         "--ttl ttl_ms",
@@ -123,6 +125,7 @@ def hold(
             async with async_client(endpoints, reach_ms) as client:
                 return await HoldingRun(
                     client=client,
+                    endpoints=endpoints,
                     guarded=guarded,
                     create=create,
                     variables=variables,

@@ -49,6 +49,14 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click
             self.fail(str(error), param, ctx)
 
 
+class Wait(Duration):
+    """A duration, or `forever`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse a duration; the longest one stands for `forever`."""
+        return MS_MAX if value == "forever" else super().convert(value, param, ctx)
+
+
 class EndpointList(click.ParamType):  # type: ignore[type-arg]
     """Nodes of a cluster; the value is a tuple of base URLs."""
 

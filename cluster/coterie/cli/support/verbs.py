@@ -10,6 +10,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ from coterie.cli.support import exits, rendering
 from coterie.cli.support.completion import NameSource, completer
 from coterie.cli.support.options import (
     Duration,
+    Wait,
     blocking_client,
     cluster_options,
     echo_err,
@@ -32,6 +34,7 @@ from coterie.cli.support.options import (
     format_option,
     timeout_option,
 )
+from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Operation, Request, new_key
 from coterie.errors import CoterieError
@@ -180,7 +183,7 @@ LOCK_TOKEN = option(
     is_required=True,
     environ="COTERIE_TOKEN",
 )
-WAIT = option("wait", "How long to wait; default: do not wait.", kind="time")
+WAIT = option("wait", "How long to wait, or forever; default: do not wait.", kind="time")
 PRIORITY = option(
     "priority", "Priority in the queue; smaller numbers are served first.", kind="number"
 )
@@ -242,7 +245,10 @@ def _epilog(examples: Iterable[str]) -> str:
 
 
 def _parameter(parameter: CliParameter) -> click.Parameter:
-    settings: dict[str, Any] = {"type": _type_of(parameter.kind), "envvar": parameter.environ}
+    settings: dict[str, Any] = {
+        "type": Wait() if parameter.name == "wait" else _type_of(parameter.kind),
+        "envvar": parameter.environ,
+    }
     if parameter.completion is not None:
         settings["shell_complete"] = completer(parameter.completion)
     if not parameter.flag:
@@ -304,7 +310,10 @@ def _execute(
         if verb.is_read:
             check_one_cluster(endpoints)
         for request in requests:
-            responses.append(send(client, request, verb, values))
+            # A verb with `run` prints its own messages.
+            is_silent = request.wait_ms and verb.run is None
+            with showing_wait(endpoints, values) if is_silent else nullcontext():
+                responses.append(send(client, request, verb, values))
     except CoterieError as error:
         show(verb, responses, form)
         text = exits.describe(error, form, command=command, key=requests[len(responses)].key)

@@ -87,7 +87,6 @@ export async function lock(reader, { name = "" }) {
         Session: ({ position, session, note }) => [`${position}. `, client(session), small(note)],
         Mode: ({ mode, priority }) => [mode, small(priority && `priority ${priority}`)],
         Waited: (waiter) => duration(waiter.waited_ms),
-        "Gives up in": (waiter) => duration(waiter.expires_in_ms),
         Explanation: (waiter) => small(advice(waiter, holders)),
       }) ?? empty("No session waits for this lock."),
       hint(more(queue_length - waiters.length)),

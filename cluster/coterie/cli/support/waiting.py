@@ -1,0 +1,90 @@
+"""Show on a terminal what a command is waiting for."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from coterie.cli.support.options import blocking_client, echo_err
+from coterie.cli.support.rendering import cell
+from coterie.client.rpc import operations
+from coterie.errors import CoterieError, Refused
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
+
+FIRST_CHECK_S = 0.5
+CHECK_S = 2.0
+TIMEOUT_MS = 3_000
+
+
+@contextlib.contextmanager
+def showing_wait(endpoints: Sequence[str], waiter: Mapping[str, Any]) -> Iterator[None]:
+    """On a terminal, print the position and the holder during the block, whenever they change.
+
+    Args:
+        waiter: its `session`, or its `fifo` and `ticket`.
+    """
+    if not sys.stderr.isatty():
+        yield
+        return
+    command = click.get_current_context().command_path
+    client = blocking_client(endpoints, TIMEOUT_MS)
+    is_over, printing = threading.Event(), threading.Lock()
+
+    def show() -> None:
+        shown, pause_s = "", FIRST_CHECK_S
+        while not is_over.wait(pause_s):
+            text, pause_s = _describe(client, waiter), CHECK_S
+            with printing:
+                if text not in {"", shown} and not is_over.is_set():
+                    echo_err(f"{command}: {text}")
+                    shown = text
+
+    threading.Thread(target=show, daemon=True).start()
+    try:
+        yield
+    finally:
+        with printing:
+            is_over.set()
+
+
+def _describe(client: BlockingClient, waiter: Mapping[str, Any]) -> str:
+    """Return the state of a wait; empty between two of its requests."""
+    try:
+        if session := waiter.get("session"):
+            wants = client.send(operations.explain_wait(session=session)).wants
+            return "; ".join(
+                f"waiting for {cell(want.want, 200)} at position {want.position}"
+                + _held_by(client, [each.session for each in want.holders if each.session])
+                for want in wants
+            )
+        if fifo := waiter.get("fifo"):
+            ticket = client.send(operations.get_fifo_ticket(fifo, waiter["ticket"]))
+            return f"waiting at position {ticket.position}"
+        client.call(operations.get_cluster())
+    except Refused:
+        # The user may not have the right to read it.
+        pass
+    except CoterieError:
+        return "cannot reach the cluster; retrying"
+    return "waiting"
+
+
+def _held_by(client: BlockingClient, sessions: list[str]) -> str:
+    more = f" and {len(sessions) - 1} more" if len(sessions) > 1 else ""
+    return f", held by session {with_name(client, sessions[0])}{more}" if sessions else ""
+
+
+def with_name(client: BlockingClient, session: str) -> str:
+    """Return the id of a session, and its name if the user may read it."""
+    with contextlib.suppress(CoterieError):
+        view = client.call(operations.get_session(session, entries=1)).body
+        if view["name"]:
+            return f"{session} ({cell(view['name'], 200)})"
+    return session
