@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 from coterie.client.aio import Client
@@ -18,7 +18,7 @@ HELD: dict[str, Callable[[Any], Any]] = {
 }
 KINDS = [*HELD, "turn", "enter", "finish", "reserve", "revoke"]
 
-Action = Callable[[], Awaitable[Any]]
+Action = Callable[[], Coroutine[Any, Any, Any]]
 
 
 @contextlib.asynccontextmanager
