@@ -16,7 +16,7 @@ from tests.cli.running import coterie
 from tests.client.waiters import KINDS, blocked
 from tests.integration.cluster import NAMES, Cluster
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 async def test_a_rolling_restart(

@@ -161,7 +161,7 @@ class LockHolder(Result, frozen=True, kw_only=True):
 
 
 class LockWaiter(Result, frozen=True, kw_only=True):
-    """One request in the queue. It is withdrawn after `expires_in_ms`.
+    """One request in the queue. It ends after `expires_in_ms`; its client may then send the next one.
 
     `advice`, with `explain=true`: what must happen before it is granted.
     """
