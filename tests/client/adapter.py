@@ -15,6 +15,7 @@ from coterie.client.sync import SyncClient
 # They send no requests, and are not awaited.
 MAKERS = frozenset(
     {
+        "barrier",
         "candidate",
         "claim",
         "ensure_held",
@@ -50,8 +51,7 @@ class AsyncAdapter:
             return wrapped(found)
         if name == "watch":
             return lambda *args, **kwargs: each(found, *args, **kwargs)
-        # `client.lock` reads a lock; `session.lock` returns an object.
-        if name in MAKERS and not (name == "lock" and isinstance(self._wrapped, SyncClient)):
+        if name in MAKERS:
             return lambda *args, **kwargs: wrapped(found(*args, **kwargs))
 
         async def call(*args: Any, **kwargs: Any) -> Any:

@@ -1,11 +1,10 @@
 """The asyncio client.
 
     async with Client("http://n1:7101,http://n2:7102") as client:
-        async with client.session(ttl="10s") as session:
-            async with session.lock("orders", wait="30s") as lock:
-                ...                              # send lock.token with every write
+        async with client.lock("orders", wait="30s") as lock:
+            ...                                  # send lock.token with every write
 
-The objects returned by `session`, `fifo`, `room`, `tube`, `runner` and so on renew, wait and release by
+The objects returned by `lock`, `session`, `fifo`, `room`, `tube`, `runner` and so on renew, wait and release by
 themselves. The other methods (`open_session`, `acquire`, …) send one request each, for programs that
 manage sessions themselves.
 
@@ -24,9 +23,11 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from coterie.api.schema.durations import Length
+from coterie.client.base import BaseClient
 from coterie.client.fifos import Fifo
 from coterie.client.jobs import Job, Tube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
 from coterie.client.rooms import Room
@@ -42,12 +43,10 @@ from coterie.client.rpc.responses import (
     Explained,
     LeaderView,
     LockGranted,
-    LockView,
     RevokeStatus,
     TokenChecked,
 )
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
-from coterie.client.semaphores import Semaphore
+from coterie.client.rpc.retry import Policy
 from coterie.client.session import Session
 from coterie.client.tasks import Pool
 from coterie.client.tickets import Resource
@@ -58,17 +57,18 @@ from coterie.client.workers.service import Handler
 from coterie.client.workers.worker import OnError, Worker
 
 
-class Client:
+class Client(BaseClient):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
-        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas.
+        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas;
+            by default, those in COTERIE_ENDPOINTS, or else ports 7101 to 7103 of this machine.
         policy: retry policy.
         timeout_ms: default time limit of a call, without the time that it waits in a queue.
         clock: a monotonic clock in ms.
         tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
-            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. Without it,
-            `https://` endpoints are verified against the system's certificate authorities.
+            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. By default,
+            the files in COTERIE_CA, COTERIE_CERT and COTERIE_CERT_KEY, or else the system's authorities.
         token: access token, or a `Path` of a file that contains it; by default, that of the environment
             variable COTERIE_ACCESS_TOKEN, or of the file in COTERIE_ACCESS_TOKEN_FILE.
 
@@ -80,14 +80,14 @@ class Client:
 
     Examples:
         >>> async with Client("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
-        ...     async with client.session() as session, session.lock("orders") as lock:
+        ...     async with client.lock("orders") as lock:
         ...         print(lock.state)
         held
     """
 
     def __init__(
         self,
-        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
+        endpoints: str | Iterable[str] | None = None,
         *,
         policy: Policy | None = None,
         timeout_ms: int = 10_000,
@@ -104,6 +104,7 @@ class Client:
     def _use(self, connection: Connection) -> None:
         self._connection = connection
         self._new_lease = partial(SessionLease, connection, KeepaliveBatcher(connection))
+        self._managed = ManagedSession(self._new_lease)
 
     async def __aenter__(self) -> Self:
         return self
@@ -112,7 +113,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close all sessions made by `session`, then all connections. Can be called again.
+        """Release all locks and close all sessions made by `session`, then all connections. Can be called again.
 
         Sessions opened by `open_session` stay open; close them with `close_session`. Requests in
         progress have a few seconds to finish. After that, every use of the client raises a
@@ -163,17 +164,8 @@ class Client:
             )
         )
 
-    def semaphore(self, name: str) -> Semaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
-
-        Examples:
-            >>> await client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-        """
-        return Semaphore(self._connection, name)
-
     def resource(self, name: str) -> Resource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+        """Return a resource, to read its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1")
@@ -434,8 +426,7 @@ class Client:
         request = operations.acquire_lock(
             name, session=session, wait_ms=wait_ms, mode=mode, priority=priority or None
         )
-        call = self._connection.long_poll if wait_ms else self._connection.call
-        return request.decode(await call(request, timeout_ms=timeout_ms))
+        return await self._connection.send(request, timeout_ms=timeout_ms)
 
     async def release(
         self, session: str, name: str, token: int, *, timeout_ms: int | None = None
@@ -494,15 +485,6 @@ class Client:
         """
         request = operations.check_lock(name, token=token)
         return await self._connection.send(request, timeout_ms=timeout_ms)
-
-    async def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
-
-        Examples:
-            >>> await client.lock("orders")
-            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
-        """
-        return await self._connection.send(operations.get_lock(name), timeout_ms=timeout_ms)
 
     async def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
         """Return the state of the cluster, as the responding node sees it.

@@ -10,13 +10,15 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, wait_ms_of
 from coterie.client.leases.held import Acquirable, Grant
+from coterie.client.leases.local_locks import LocalHold
+from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
-from coterie.client.leases.session import SESSION_ENDED, LocalLock, SessionLease
-from coterie.client.refusals import GrantEnded, LockHeld, Occupied, Withdrawn
+from coterie.client.leases.session import SESSION_ENDED, SessionLease
+from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.retry import POLL_MS_MAX, ClientClosed, is_refused
+from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
 T = TypeVar("T")
@@ -33,19 +35,27 @@ class HeldBySession(Acquirable):
 
     The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
     session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known.
+    previous request is known. Readers of a shared lock use one grant, which the last of them releases.
     """
 
-    def __init__(self, session: SessionLease, name: str, *, wait: Length, on_state: OnState | None):
+    def __init__(
+        self,
+        session: SessionLease | ManagedSession,
+        name: str,
+        *,
+        wait: Length,
+        on_state: OnState | None,
+    ):
         super().__init__(name, on_state=on_state)
-        self._session = session
-        self._connection = session.connection
-        self._wait_ms = ms_of(wait, "wait")
+        self._managed = session if isinstance(session, ManagedSession) else None
+        self._session = session.lease if isinstance(session, ManagedSession) else session
+        self._connection = self._session.connection
+        self._wait_ms = wait_ms_of(wait)
 
     def _clear(self) -> None:
         super()._clear()
         # Held together with the present grant.
-        self._local_locks: list[LocalLock] = []
+        self._local_locks: list[LocalHold] = []
         # Of an acquire that has its grant, and waits for a renewal.
         self._acquire_scope: CancelScope | None = None
 
@@ -68,7 +78,7 @@ class HeldBySession(Acquirable):
     async def _check(self, grant: Grant) -> bool:
         is_valid = await self._is_valid(grant)
         if not is_valid and grant is self._grant:
-            self._lose(f"token {grant.token} is not valid any more")
+            self._session.held.lose(grant, f"token {grant.token} is not valid any more")
         return is_valid and self._why_lost is None
 
     # What subclasses define.
@@ -100,11 +110,36 @@ class HeldBySession(Acquirable):
         """Return the names that a session can hold only once, in an order that avoids deadlocks."""
         return ()
 
+    @property
+    def _is_reader(self) -> bool:
+        """Whether the tasks of a session can use one grant together."""
+        return False
+
+    async def _may_join(self, grant: Grant) -> bool:
+        """Return whether the cluster would admit another reader beside this grant."""
+        raise NotImplementedError
+
     # Acquire.
 
     async def _acquire(self, wait: Length | None) -> int:
         clock = self._connection.clock
-        until_ms = clock() + (self._wait_ms if wait is None else ms_of(wait, "wait"))
+        until_ms = clock() + (self._wait_ms if wait is None else wait_ms_of(wait))
+        if self._managed is None:
+            return await self._acquire_until(until_ms)
+        is_first = True
+        while True:
+            if (session := await self._managed.current()) is not self._session:
+                self._session.held.discard(self)
+                self._session = session
+            try:
+                return await self._acquire_until(until_ms)
+            except LockLost:
+                # Nothing was used under the lost session, so the wait continues with the next one.
+                if session.state != "lost" or not (is_first or clock() < until_ms):
+                    raise
+            is_first = False
+
+    async def _acquire_until(self, until_ms: int) -> int:
         renewer = self._renewer
         if renewer.state == "lost":
             # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
@@ -114,8 +149,10 @@ class HeldBySession(Acquirable):
             grant = None
             while grant is None:
                 local_locks = await self._acquire_locally(until_ms)
-                grant = await self._resumed_grant() or await self._request_grant(
-                    until_ms, local_locks
+                grant = (
+                    (local_locks[0].joined if self._is_reader else None)
+                    or await self._resumed_grant()
+                    or await self._request_grant(until_ms, local_locks)
                 )
             self._grant, self._local_locks, self._why_lost = grant, local_locks, None
             self._is_revoked = False
@@ -125,6 +162,8 @@ class HeldBySession(Acquirable):
                 self._revoke(self._session.revoked)
                 if self._why_lost is not None:
                     raise self._loss()
+                for lock in local_locks:
+                    lock.share(grant)
                 # Renewals may have failed during the wait: do not start work in the grace time.
                 await renewer.until_held()
             except (asyncio.CancelledError, LockLost):
@@ -138,73 +177,68 @@ class HeldBySession(Acquirable):
         return grant.token
 
     def _lose(self, reason: str) -> None:
+        for lock in self._local_locks:
+            lock.stop_sharing()
         super()._lose(reason)
         if self._acquire_scope is not None:
             self._acquire_scope.cancel(self._loss())
 
-    async def _acquire_locally(self, until_ms: int) -> list[LocalLock]:
+    async def _acquire_locally(self, until_ms: int) -> list[LocalHold]:
         """Wait for other tasks of this session."""
-        session = self._session
-        acquired: list[LocalLock] = []
+        session, subject = self._session, f'{self.kind} "{self.name}"'
+        acquired: list[LocalHold] = []
         try:
             for name in self._exclusive_names():
-                lock = session.local_lock(name)
-                if not await lock.acquire(until_ms - self._connection.clock()):
+                lock = LocalHold(session.local_lock(name), subject, is_reader=self._is_reader)
+                acquired.append(lock)
+                if not await lock.acquire(until_ms - self._connection.clock(), self._may_join):
+                    why = ", or a writer waits for it" if self._is_reader else ""
                     raise LockHeld(
-                        f'{self.kind} "{self.name}" is held by another task of session {session.id}',
+                        f"{subject} is held by another task of session {session.id}{why}",
                         reason={"name": self.name, "holder": session.id},
                     )
-                acquired.append(lock)
         except BaseException:
             _release_locally(acquired)
             raise
         return acquired
 
-    async def _request_grant(self, until_ms: int, local_locks: list[LocalLock]) -> Grant | None:
-        """Repeat the request until it is granted; return None if the grant ended before its response.
+    async def _request_grant(self, until_ms: int, local_locks: list[LocalHold]) -> Grant | None:
+        """Wait for the grant; return None if it ended before its response.
 
         Without a grant, the local locks are released.
         """
-        make_request = self._acquire_request()
-        while True:
-            all_left_ms = max(0, until_ms - self._connection.clock())
-            left_ms = min(all_left_ms, POLL_MS_MAX)
-            request = make_request(wait_ms=left_ms)
-            key = cast(str, request.key)
-            self._session.acquiring[key] = self._queue_name
-            try:
-                return self._grant_in(await self._connection.send(request))
-            except (asyncio.CancelledError, Indefinite):
-                if self._renewer.is_stopped or self._renewer.was_refused:
-                    # The session has ended, and a possible grant ends with it.
-                    _release_locally(local_locks)
-                else:
-                    # Other tasks wait until the outcome of the request is known.
-                    self._in_background(self._release_unused(request), local_locks)
-                raise
-            except GrantEnded as error:
-                await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
-                return None
-            except BaseException as error:
-                # A node has noticed a broken connection and removed the request from the queue, before the
-                # repeated request arrived.
-                if isinstance(error, Withdrawn) and left_ms > 0:
-                    continue
-                # One request cannot wait longer; the next one keeps the queue position.
-                if isinstance(error, Occupied) and all_left_ms > left_ms:
-                    continue
+        acquiring = self._session.acquiring
+        request = self._acquire_request()(wait_ms=max(0, until_ms - self._connection.clock()))
+
+        def on_poll(poll: ApiRequest[Any]) -> None:
+            nonlocal request
+            acquiring.pop(cast(str, request.key), None)
+            request = poll
+            acquiring[cast(str, poll.key)] = self._queue_name
+
+        try:
+            response = await self._connection.long_poll(request, on_poll=on_poll)
+            return self._grant_in(request.decode(response))
+        except (asyncio.CancelledError, Indefinite):
+            if self._renewer.is_stopped or self._renewer.was_refused:
+                # The session has ended, and a possible grant ends with it.
                 _release_locally(local_locks)
-                if (
-                    isinstance(error, CoterieError)
-                    and is_refused(error)
-                    and error.code in SESSION_ENDED
-                ):
-                    # Do not wait until the next renewal reports it.
-                    self._renewer.lose(error.detail)
-                    self._renewer.ensure_held()
-                raise
-            finally:
-                del self._session.acquiring[key]
+            else:
+                # Other tasks wait until the outcome of the request is known.
+                self._in_background(self._release_unused(request), local_locks)
+            raise
+        except GrantEnded as error:
+            await asyncio.wait({self._in_background(self._release_rest(error), local_locks)})
+            return None
+        except BaseException as error:
+            _release_locally(local_locks)
+            if isinstance(error, Refused) and error.code in SESSION_ENDED:
+                # Do not wait until the next renewal reports it.
+                self._renewer.lose(error.detail)
+                self._renewer.ensure_held()
+            raise
+        finally:
+            acquiring.pop(cast(str, request.key), None)
 
     async def _release_rest(self, ended: GrantEnded) -> None:
         """Release the rest of a grant that ended before its response arrived.
@@ -219,14 +253,20 @@ class HeldBySession(Acquirable):
         It would be held until the end of the session otherwise.
         """
         # After these errors, the response is invalid, or everything ends with the session.
-        with contextlib.suppress(Indefinite, ClientClosed):
+        with contextlib.suppress(CoterieError, ClientClosed):
             try:
                 response = await self._connection.outcome(request)
             except GrantEnded as error:
                 await self._release_rest(error)
                 return
-            if response is not None:
-                await self._send_release(self._grant_in(request.decode(response)))
+            if response is None:
+                return
+            grant = self._grant_in(request.decode(response))
+            if self._renewer.left_ms:
+                await self._send_release(grant)
+            else:
+                # The session was lost in an outage, but the cluster may keep it for a whole TTL.
+                await self._connection.call(self._release_request(grant))
 
     # Release.
 
@@ -238,15 +278,19 @@ class HeldBySession(Acquirable):
         self._renewer.unlisten(self._key)
         if self._scope is not None:
             self._scope.disarm()
-        releasing = self._release_in_background(grant)
+        if (releasing := self._release_in_background(grant)) is None:
+            return
         await self._connection.wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
         if releasing.done() and not releasing.cancelled() and (refusal := releasing.result()):
             detail = f'{self.kind} "{self.name}" (token {grant.token}) was lost: {refusal.detail}'
             raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
 
-    def _release_in_background(self, grant: Grant) -> asyncio.Task[Refused | None]:
+    def _release_in_background(self, grant: Grant) -> asyncio.Task[Refused | None] | None:
+        """Stop using a grant, and release it unless other readers still use it."""
         local_locks, self._local_locks = self._local_locks, []
         self._grant = None
+        if self._is_reader and local_locks[0].leave_to_others():
+            return None
         return self._in_background(self._send_release(grant), local_locks)
 
     async def _send_release(self, grant: Grant) -> Refused | None:
@@ -256,16 +300,16 @@ class HeldBySession(Acquirable):
         while left_ms := renewer.left_ms:
             try:
                 await self._connection.call(request, timeout_ms=max(1_000, left_ms))
-            except CoterieError as error:
-                if is_refused(error):
-                    return error if error.code in NOT_HELD else None
+            except Refused as error:
+                return error if error.code in NOT_HELD else None
+            except CoterieError:
                 await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
                 continue
             return None
         return None
 
     def _in_background(
-        self, coroutine: Coroutine[Any, Any, T], local_locks: list[LocalLock]
+        self, coroutine: Coroutine[Any, Any, T], local_locks: list[LocalHold]
     ) -> asyncio.Task[T]:
         """Run a coroutine in a task, and release the local locks when it ends."""
         for lock in local_locks:
@@ -284,6 +328,6 @@ class HeldBySession(Acquirable):
             self._release_in_background(grant)
 
 
-def _release_locally(locks: list[LocalLock]) -> None:
+def _release_locally(locks: list[LocalHold]) -> None:
     while locks:
         locks.pop().release()

@@ -433,6 +433,10 @@ class HeldObjects:
         """Add an object that has a grant."""
         self._objects.add(held)
 
+    def discard(self, held: Held) -> None:
+        """Remove an object that continues with another session."""
+        self._objects.discard(held)
+
     def grants(self) -> list[tuple[Held, Grant]]:
         """Return the objects that have a grant now, each with its grant."""
         return [(each, grant) for each in self._objects if (grant := each._grant)]
@@ -449,6 +453,12 @@ class HeldObjects:
         """Mark the objects with these tokens as lost."""
         for each in list(self._objects):
             each._revoke(revoked)
+
+    def lose(self, grant: Grant, reason: str) -> None:
+        """Mark all users of a grant as lost."""
+        for each, used in self.grants():
+            if used is grant:
+                each._lose(reason)
 
     def compare(self, earlier: list[tuple[Held, Grant]], units: Mapping[int, int]) -> bool:
         """Mark grants as lost that the cluster does not have; return whether all objects were compared.

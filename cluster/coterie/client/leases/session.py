@@ -17,14 +17,15 @@ from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Held, HeldObjects, State, describe
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
+from coterie.client.leases.local_locks import LocalLock
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
 from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
-from coterie.client.rpc.retry import ClientClosed, is_refused
-from coterie.errors import CoterieError
+from coterie.client.rpc.retry import ClientClosed
+from coterie.errors import CoterieError, Refused
 
 # Refusals that mean that the session has ended.
 SESSION_ENDED = frozenset({"session_expired", "session_not_found"})
@@ -37,55 +38,6 @@ CLOSE_PAUSE_S = 1.0
 RESPONSE_LAG_S = 0.3
 # How often the close after a revocation checks whether the other users have stopped.
 STOP_CHECK_S = 0.02
-
-
-class LocalLock:
-    """Admits one task at a time, in order of arrival.
-
-    The cluster grants a lock again to the session that holds it. Tasks that share a session therefore
-    exclude each other with this lock.
-    """
-
-    __slots__ = ("__weakref__", "_lock", "_task", "_waiters")
-
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-        self._waiters = 0
-        self._task: weakref.ref[asyncio.Task[Any]] | None = None
-
-    async def acquire(self, timeout_ms: int) -> bool:
-        """Acquire the lock; return False if it was not free in time.
-
-        Raises:
-            RuntimeError: the current task holds the lock.
-        """
-        task = asyncio.current_task()
-        assert task is not None
-        if self._lock.locked() and self._task is not None and self._task() is task:
-            raise RuntimeError("this task already holds the lock")
-        # If it is unlocked, it may have been handed to a task that has not run yet.
-        if self._lock.locked() or self._waiters:
-            self._waiters += 1
-            try:
-                async with asyncio.timeout(max(0, timeout_ms) / 1_000):
-                    await self._lock.acquire()
-            except TimeoutError:
-                return False
-            finally:
-                self._waiters -= 1
-        else:
-            await self._lock.acquire()
-        self._task = weakref.ref(task)
-        return True
-
-    def disown(self) -> None:
-        """Keep the lock, but not for the task that acquired it."""
-        self._task = None
-
-    def release(self) -> None:
-        """Admit the next task."""
-        self._task = None
-        self._lock.release()
 
 
 class OpenedSession(SessionOpened, frozen=True, kw_only=True):
@@ -219,6 +171,14 @@ class SessionLease:
         )
         await asyncio.wait({closing})
 
+    async def close_when_unused(self) -> None:
+        """Close a lost session when all holders have stopped; if they do not, it ends with its TTL."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.ttl_ms / 1_000):
+                while self.held.grants():  # noqa: ASYNC110 - also threads
+                    await asyncio.sleep(STOP_CHECK_S)
+            await self.close()
+
     async def _open(self) -> OpenedSession:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
@@ -253,9 +213,10 @@ class SessionLease:
             return
         try:
             await self._send_close(self.id, limit_ms)
-        except CoterieError as error:
-            if not is_refused(error):
-                self.connection.until_closed(self._close_late(self.connection.replacements))
+        except Refused:
+            return
+        except CoterieError:
+            self.connection.until_closed(self._close_late(self.connection.replacements))
         except RuntimeError:
             # The client is closed, or the program is ending and cannot start a thread to resolve a name.
             # The session ends with its TTL.
@@ -270,12 +231,10 @@ class SessionLease:
             try:
                 await self._send_close(self.id)
                 return
-            except ClientClosed:
+            except (ClientClosed, Refused):
                 return
-            except CoterieError as error:
-                if is_refused(error):
-                    return
-            await asyncio.sleep(CLOSE_PAUSE_S)
+            except CoterieError:
+                await asyncio.sleep(CLOSE_PAUSE_S)
 
     async def _send_close(self, session: str, timeout_ms: int | None = None) -> None:
         await self.connection.call(operations.close_session(session), timeout_ms=timeout_ms)

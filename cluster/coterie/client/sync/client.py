@@ -53,7 +53,7 @@ from coterie.client.rpc.responses import (
     TokenChecked,
     TubeView,
 )
-from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy
+from coterie.client.rpc.retry import Policy
 from coterie.client.semaphores import Semaphore, Units
 from coterie.client.session import Session
 from coterie.client.sync.mixins import (
@@ -300,7 +300,7 @@ class SyncSession(SessionMixin):
         Args:
             name: name of the lock.
             wait: maximum time to wait for it.
-            shared: hold it together with other sessions that share it.
+            shared: hold it together with other readers, also of this session.
             priority: waiters with smaller numbers come first.
             note: what the lock is held for, such as "deploy 812"; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
@@ -513,7 +513,7 @@ class SyncHeldBySession(SyncAcquirable):
 
     The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
     session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known.
+    previous request is known. Readers of a shared lock use one grant, which the last of them releases.
     """
 
     _inner: HeldBySession
@@ -532,10 +532,11 @@ class SyncHeldBySession(SyncAcquirable):
 
 
 class SyncLock(SyncHeldBySession):
-    """A lock, held exclusively or shared with other sessions.
+    """A lock, held exclusively or shared with other readers.
 
-    Tasks and threads of one session that acquire the same lock take turns, even if they want to share it.
-    To share a lock between them, use one session for each.
+    Tasks and threads of one session exclude each other like different sessions. Those that share the lock
+    have the same fencing token. A lock is not reentrant: its holder gets a `RuntimeError` if it acquires it
+    again.
 
     Examples:
         >>> with session.lock("prices", shared=True) as lock:
@@ -545,9 +546,25 @@ class SyncLock(SyncHeldBySession):
 
     _inner: Lock
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether other readers can hold it at the same time."""
+        return self._inner.is_shared
+
+    def show(self, *, timeout_ms: int | None = None) -> LockView:
+        """Return the holders and waiters.
+
+        Examples:
+            >>> client.lock("orders").show()
+            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
+        """
+        return self._portal.run(self._inner.show(timeout_ms=timeout_ms))
+
 
 class SyncLocks(SyncHeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
+
+    Its shared locks are shared only with other sessions.
 
     Examples:
         >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
@@ -735,13 +752,14 @@ class SyncClient(ClientMixin):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
-        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas.
+        endpoints: addresses of the nodes, as `host:port` or URLs, in a list or separated by commas;
+            by default, those in COTERIE_ENDPOINTS, or else ports 7101 to 7103 of this machine.
         policy: retry policy.
         timeout_ms: default time limit of a call, without the time that it waits in a queue.
         clock: a monotonic clock in ms.
         tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
-            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. Without it,
-            `https://` endpoints are verified against the system's certificate authorities.
+            with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. By default,
+            the files in COTERIE_CA, COTERIE_CERT and COTERIE_CERT_KEY, or else the system's authorities.
         token: access token, or a `Path` of a file that contains it; by default, that of the environment
             variable COTERIE_ACCESS_TOKEN, or of the file in COTERIE_ACCESS_TOKEN_FILE.
 
@@ -751,16 +769,93 @@ class SyncClient(ClientMixin):
 
     Examples:
         >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
-        ...     with client.session() as session, session.lock("orders") as lock:
+        ...     with client.lock("orders") as lock:
         ...         print(lock.state)
         held
     """
 
     _inner: Client
 
+    def lock(
+        self,
+        name: str,
+        *,
+        wait: Length = "30s",
+        shared: bool = False,
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncLock:
+        """Return a lock, to be acquired by `with` or `acquire`, or to be read by `show`.
+
+        It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
+        threads exclude each other like different clients. The arguments are those of `Session.lock`.
+
+        Examples:
+            >>> with client.lock("orders", wait="1m") as lock:
+            ...     print(lock.state)
+            held
+        """
+        return SyncLock(
+            self._portal,
+            self._inner.lock(
+                name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        units: int = 1,
+        wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> SyncSemaphore:
+        """Return a semaphore, to set or read its limit, or to acquire units like a `lock`.
+
+        The arguments are those of `Session.semaphore`.
+
+        Examples:
+            >>> client.semaphore("gpus").set_limit(4)
+            SemaphoreSet(name='gpus', limit=4, ...)
+            >>> with client.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
+        """
+        return SyncSemaphore(
+            self._portal,
+            self._inner.semaphore(
+                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
+            ),
+        )
+
+    def claim(
+        self,
+        resource: str,
+        *,
+        ticket: str | None = None,
+        wait: Length = "30s",
+        on_state: OnState | None = None,
+    ) -> SyncClaim:
+        """Return a claim on a ticket, to be acquired like a `lock`.
+
+        The arguments are those of `Session.claim`.
+
+        Examples:
+            >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
+            >>> with client.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
+        """
+        return SyncClaim(
+            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
+        )
+
     def __init__(
         self,
-        endpoints: str | Iterable[str] = DEFAULT_ENDPOINTS,
+        endpoints: str | Iterable[str] | None = None,
         *,
         policy: Policy | None = None,
         timeout_ms: int = 10_000,
@@ -813,17 +908,8 @@ class SyncClient(ClientMixin):
             ),
         )
 
-    def semaphore(self, name: str) -> SyncSemaphore:
-        """Return a semaphore, to set or read its limit. To acquire it, use `session.semaphore`.
-
-        Examples:
-            >>> client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-        """
-        return SyncSemaphore(self._portal, self._inner.semaphore(name))
-
     def resource(self, name: str) -> SyncResource:
-        """Return a resource, to read its tickets. To claim one, use `session.claim`.
+        """Return a resource, to read its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
@@ -1150,15 +1236,6 @@ class SyncClient(ClientMixin):
         """
         return self._portal.run(self._inner.check(name, token, timeout_ms=timeout_ms))
 
-    def lock(self, name: str, *, timeout_ms: int | None = None) -> LockView:
-        """Return the holders and waiters of a lock. To acquire it, use `session.lock`.
-
-        Examples:
-            >>> client.lock("orders")
-            LockView(name='orders', mode=None, holders=[], waiters=[], ...)
-        """
-        return self._portal.run(self._inner.lock(name, timeout_ms=timeout_ms))
-
     def cluster(self, *, timeout_ms: int | None = None) -> ClusterView:
         """Return the state of the cluster, as the responding node sees it.
 
@@ -1277,8 +1354,8 @@ class SyncClient(ClientMixin):
         return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
 
 
-class SyncSemaphore(Handle):
-    """A semaphore: its limit, holders and waiters.
+class SyncSemaphore(SyncUnits):
+    """A semaphore: its limit, holders and waiters, and units on the session that the client manages.
 
     Examples:
         >>> client.semaphore("gpus").set_limit(4)
@@ -1286,11 +1363,6 @@ class SyncSemaphore(Handle):
     """
 
     _inner: Semaphore
-
-    @property
-    def name(self) -> str:
-        """Its name."""
-        return self._inner.name
 
     def set_limit(self, limit: int) -> SemaphoreSet:
         """Create the semaphore, or change its limit. Current holders keep their units.
