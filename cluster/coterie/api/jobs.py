@@ -392,7 +392,7 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts.
+    attempts since it was put, kicked, or moved to its dead letter tube.
     """
 
     job: JobId

@@ -73,6 +73,7 @@ class ModelJob:
     until_ms: int = 0
     attempts: int = 0
     failures: int = 0
+    recent_failures: int = 0
     error: LastError | None = None
     timeouts: int = 0
     releases: int = 0
@@ -117,6 +118,7 @@ class JobModel(PrimitiveModel):
     wall_ms: int = 0  # For the next entry.
     kicks_left: int = 0
     purges_left: int = 0
+    level: int = 1
 
     # Time.
 
@@ -355,7 +357,12 @@ class JobModel(PrimitiveModel):
         session = None if job.session is None else self.find(job.session)
         worker = why.worker or (None if session is None else session.id)
         job.failures += 1
+        job.recent_failures += 1
         job.error = LastError(why.type, why.message, worker, self.wall_ms)
+
+    def counted(self, job: ModelJob) -> int:
+        """Return the failures that count towards a limit."""
+        return job.recent_failures if self.level >= 2 else job.failures
 
     def back(
         self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool
@@ -364,7 +371,8 @@ class JobModel(PrimitiveModel):
         letter = job.letter
         if letter is not None and has_failed:
             has_room = letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX
-            if job.failures >= letter.after and has_room:
+            if self.counted(job) >= letter.after and has_room:
+                job.recent_failures = 0
                 job.came_from, job.letter, job.tube = job.tube, None, letter.tube
                 self.tube(letter.tube).total += 1
                 delay_ms = 0
@@ -387,7 +395,7 @@ class JobModel(PrimitiveModel):
             job.priority,
             job.attempts,
             job.key,
-            job.failures,
+            self.counted(job),
             job.letter,
         )
 
@@ -467,7 +475,7 @@ class JobModel(PrimitiveModel):
             kicked = line[: min(command.bound, self.kicks_left)]
             self.kicks_left -= len(kicked)
             for job in kicked:
-                job.kicks += 1
+                job.kicks, job.recent_failures = job.kicks + 1, 0
                 self.enqueue(job, 0)
             freed.append(name)
             return TubeKicked(name, len(kicked), len(line) - len(kicked))
@@ -591,7 +599,7 @@ class JobModel(PrimitiveModel):
             return OneReserved(self.reserve(job, session))
         was_ready = job.state == "ready"
         if not was_ready:
-            job.kicks += 1
+            job.kicks, job.recent_failures = job.kicks + 1, 0
             self.enqueue(job, 0)
             freed.append(job.tube)
         return JobKicked(job.id, job.tube, not was_ready)

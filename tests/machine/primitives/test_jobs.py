@@ -58,6 +58,7 @@ from coterie.api.schema.base import (
     StaleToken,
     Withdrawn,
 )
+from coterie.api.schema.levels import RaiseLevel
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened, SessionWait
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
@@ -577,6 +578,23 @@ class TestFailures:
             "session_expired", f"session {session} expired", session, 0
         )
         assert seen(drive, 1).failures == 2
+
+    def test_failures_count_from_the_last_kick_or_move(self) -> None:
+        """The job still shows all of them, and its last error."""
+        drive = Drive()
+        drive.one(RaiseLevel(2, ""))
+        job, token = held(drive, dead_letter=DeadLetter("dead", 2))
+        drive.one(BuryJob(job, token, error=FAILURE))
+        drive.one(KickJob(job))
+        for failures in (0, 1):
+            (again,) = taken(drive)
+            assert again.failures == failures
+            drive.one(ReleaseJob(job, again.token, error=FAILURE))
+        dead = drive.one(ReserveJob(job))
+        assert isinstance(dead, OneReserved)
+        assert (dead.reservation.tube, dead.reservation.failures) == ("dead", 0)
+        info = seen(drive, job)
+        assert (info.failures, info.last_error) == (3, LastError(*FAILURE, 0))
 
     def test_a_buried_job_keeps_its_error(self) -> None:
         """It does not move to its dead letter tube."""

@@ -250,6 +250,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
+    machine.level = model.level = 2 - number % 2
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
@@ -266,6 +267,7 @@ def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
+    machine.level = model.level = 2 - number % 2
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         responses = applied(machine, index, walk, made)

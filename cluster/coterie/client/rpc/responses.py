@@ -488,7 +488,7 @@ class Reservation(Result, frozen=True, kw_only=True):
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts.
+    attempts since it was put, kicked, or moved to its dead letter tube.
     """
 
     job: int

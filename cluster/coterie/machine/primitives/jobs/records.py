@@ -14,6 +14,7 @@ from msgspec.structs import astuple
 
 from coterie.api import limits
 from coterie.api.jobs import DeadLetter
+from coterie.api.schema.levels import needed_by, plain
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.primitives.jobs import compat
@@ -168,7 +169,7 @@ class _Rows:
                 tube=job.tube.name,
                 due_ms=NOT_BY_DUE if job.due_ms is None else job.due_ms,
                 rank=job.rank if job.state in {DELAYED, BURIED} else 0,
-                history=None if job.history is None else list(astuple(job.history)),
+                history=None if job.history is None else plain(job.history, needed_by(job.history)),
             )
             yield weight_of(job.size), row
 

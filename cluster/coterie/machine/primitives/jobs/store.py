@@ -269,6 +269,7 @@ class JobStore:
         """Make a buried or delayed job ready."""
         self.dequeue(job)
         job.counters.kicks += 1
+        self._restart_failures(job)
         self.emit("kicked", job)
         self.make_ready(job)
 
@@ -331,7 +332,7 @@ class JobStore:
             job.priority,
             counters.attempts,
             job.key,
-            counters.failures,
+            counters.recent_failures,
             job.dead_letter,
         )
 
@@ -370,6 +371,10 @@ class JobStore:
         counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
         self._weigh(job, 1)
 
+    def _restart_failures(self, job: Job) -> None:
+        if self.core.level >= 2:
+            job.counters.earlier_failures = job.counters.failures
+
     def give_up(self, job: Job) -> bool:
         """Move a job to its dead letter tube if too many attempts have failed.
 
@@ -383,7 +388,7 @@ class JobStore:
         if letter is None:
             return False
         counters = job.counters
-        if counters.failures < letter.after:
+        if counters.recent_failures < letter.after:
             return False
         if letter.tube not in self.tubes and self.core.full("tubes", limits.TUBES_MAX, letter.tube):
             return False
@@ -392,6 +397,7 @@ class JobStore:
             self._forget_key(job)
         counters.came_from = source.name
         job.dead_letter = None
+        self._restart_failures(job)
         self._weigh(job, -1)
         job.tube = tube = self.tube(letter.tube)
         self._weigh(job, 1)

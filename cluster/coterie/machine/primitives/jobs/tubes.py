@@ -9,7 +9,7 @@ collector, whose runs would otherwise take longer with each job.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import InitVar, dataclass, field
 from itertools import islice
 from operator import attrgetter
@@ -31,7 +31,13 @@ ID_MASK = (1 << ID_BITS) - 1
 
 
 class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fields=True):
-    """Counters of a job. Created when the first one changes."""
+    """Counters of a job. Created when the first one changes.
+
+    Attributes:
+        earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
+    """
+
+    newer: ClassVar[Mapping[str, int]] = {"earlier_failures": 2}
 
     attempts: int = 0
     failures: int = 0
@@ -41,6 +47,12 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     buries: int = 0
     kicks: int = 0
     came_from: str | None = None
+    earlier_failures: int = 0
+
+    @property
+    def recent_failures(self) -> int:
+        """The failures that count towards a limit."""
+        return self.failures - self.earlier_failures
 
 
 class Hold(msgspec.Struct, gc=False, eq=False):
