@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, ClassVar, Self, TypeAlias
 
-from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.durations import Length, delay_ms_of, ms_of
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
@@ -28,7 +28,7 @@ from coterie.client.objects import BaseObject
 from coterie.client.refusals import GrantEnded, Withdrawn
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
-from coterie.client.rpc.payloads import Payload, failure_of, payload_in, payload_of
+from coterie.client.rpc.payloads import Default, Payload, failure_of, payload_in, payload_of
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
 from coterie.client.rpc.retry import ClientClosed
@@ -71,18 +71,22 @@ class Tube(BaseObject):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        default: Default | None = None,
     ) -> JobPut:
         """Put a job.
 
         Args:
             body: text, bytes or a JSON value. Workers get the same value.
             priority: jobs with smaller numbers come first.
-            delay: time until the job is ready. Time without a leader does not count.
+            delay: time until the job is ready; a negative one is 0. Time without a leader does not
+                count.
             ttr: length of a reservation without renewals; by default, a minute.
             key: a unique key. The tube accepts no other job with this key while the job exists.
             dead_letter: where to move the job after too many failed attempts, such as
                 `{"tube": "failed", "after": 5}`.
             at: the time when the job is ready, instead of `delay`.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Raises:
             DuplicateKey: the tube has a job with this key.
@@ -93,9 +97,9 @@ class Tube(BaseObject):
         """
         request = operations.put_job(
             self.name,
-            body=payload_of(body),
+            body=payload_of(body, default),
             priority=priority,
-            delay_ms=ms_of(delay, "delay") or None,
+            delay_ms=delay_ms_of(delay) or None,
             ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
             key=key,
             dead_letter=None if dead_letter is None else _checked(dead_letter),
@@ -323,7 +327,7 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
         """
-        delay_ms = ms_of(delay, "delay") or None
+        delay_ms = delay_ms_of(delay) or None
         await self._end(
             operations.release_job,
             priority=priority,

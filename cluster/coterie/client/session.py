@@ -22,7 +22,7 @@ from coterie.client.leases.renewer import CancelScope, OnState
 from coterie.client.leases.session import SessionLease
 from coterie.client.locks import Candidacy, Lock, Locks
 from coterie.client.rpc import operations
-from coterie.client.rpc.payloads import Payload
+from coterie.client.rpc.payloads import Default, Payload, payload_of
 from coterie.client.rpc.responses import Explained
 from coterie.client.semaphores import Units
 from coterie.client.tickets import Claim, Offer, issue
@@ -282,17 +282,23 @@ class Session:
         data: Payload | None = None,
         *,
         on_state: OnState | None = None,
+        default: Default | None = None,
     ) -> Offer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and keeps the claim.
+
+        Args:
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
             >>> offer.state
             'held'
         """
-        return await issue(self._lease, resource, ticket, data, on_state)
+        value = None if data is None else payload_of(data, default)
+        return await issue(self._lease, resource, ticket, value, on_state)
 
     def candidate(self, group: str, *, wait: Length = "1h") -> Candidacy:
         """Return a candidate for the leadership of a group; `async with` waits until it is elected.

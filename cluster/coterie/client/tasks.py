@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
-from coterie.client.rpc.payloads import payload_of
+from coterie.client.rpc.payloads import Default, payload_of
 from coterie.client.rpc.responses import PoolView, TaskRan, TasksPut, TaskView
 
 
@@ -29,6 +29,7 @@ class Pool(BaseObject):
         replace: bool = False,
         cap: int | None = None,
         give_back: bool | None = None,
+        default: Default | None = None,
     ) -> TasksPut:
         """Add or update tasks.
 
@@ -38,6 +39,8 @@ class Pool(BaseObject):
             replace: remove all other tasks.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
@@ -48,8 +51,8 @@ class Pool(BaseObject):
             {"id": task} if isinstance(task, str) else dict(task) for task in tasks
         ]
         for task in listed:
-            if isinstance(data := task.get("data"), bytes | dict):
-                task["data"] = payload_of(data)
+            if (data := task.get("data")) is not None:
+                task["data"] = payload_of(data, default)
         return await self._connection.send(
             operations.put_tasks(
                 self.name, tasks=listed, replace=replace, cap=cap, give_back=give_back

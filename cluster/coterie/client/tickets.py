@@ -15,7 +15,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.payloads import Payload, payload_in, payload_of
+from coterie.client.rpc.payloads import Payload, payload_in
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import ResourceView
 from coterie.errors import CoterieError
@@ -100,7 +100,7 @@ class Claim(HeldBySession):
         Raises:
             LockLost: the ticket is not held.
         """
-        data: Payload | None = payload_in(self._current_grant().details.data)
+        data: object = payload_in(self._current_grant().details.data)
         return data
 
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
@@ -152,7 +152,7 @@ class Offer(Held):
         session: SessionLease,
         resource: str,
         ticket: str,
-        data: Payload | None = None,
+        data: object = None,
         *,
         on_state: OnState | None = None,
     ):
@@ -172,11 +172,10 @@ class Offer(Held):
 
     async def _issue(self) -> None:
         """Issue the ticket, or issue it again."""
-        data = None if self._data is None else payload_of(self._data)
         self._renewer.ensure_held()
         issued = await self._session.connection.send(
             operations.issue_ticket(
-                self.resource, session=self._session.id, ticket=self.ticket, data=data
+                self.resource, session=self._session.id, ticket=self.ticket, data=self._data
             )
         )
         self._grant, self._why_lost = Grant(issued.token), None
@@ -223,7 +222,7 @@ async def issue(
     session: SessionLease,
     resource: str,
     ticket: str,
-    data: Payload | None,
+    data: object,
     on_state: OnState | None,
 ) -> Offer:
     """Issue a ticket; see `Session.issue`."""

@@ -56,6 +56,22 @@ def test_a_json_body_is_passed_as_json(shell: Shell) -> None:
     assert (code, out) == (0, '{"to": ["ann", "bö"]}')
 
 
+def test_payloads_can_be_given_as_json(shell: Shell) -> None:
+    """For jobs, tasks and tickets. Invalid JSON puts no job."""
+    assert shell.run("jobs", "put", "mail", "--json", "1", "{").code == 2
+    shell.run("jobs", "put", "mail", "--json", "--lines", stdin=b'{"to": "ann"}\nfalse\n"1"\n')
+    data = ("--json", "--data", "[1]")
+    shell.run("tasks", "put", "reports", "once", *data)
+    shell.run("tasks", "schedule", "reports", "daily", "--every", "1d", *data)
+    with SyncClient(shell.endpoint) as client, client.session() as session:
+        shell.run("resources", "issue", "gpus", "a", "--session", session.id, *data)
+        bodies = [job.body for job in client.tube("mail").reserve(limit=9)]
+        assert bodies == [{"to": "ann"}, False, "1"]
+        assert [client.pool("reports").task(id).data for id in ("once", "daily")] == [[1], [1]]
+        with session.claim("gpus") as claim:
+            assert claim.data == [1]
+
+
 def test_after_a_failure_a_job_is_released_or_buried(shell: Shell) -> None:
     """With a delay before the next attempt."""
     shell.run("jobs", "put", "mail", "one")

@@ -62,7 +62,7 @@ def test_a_deeply_nested_body_is_refused() -> None:
     deep = b'{"ttl":1,"meta":{"a":' + b"[" * 30_000 + b"]" * 30_000 + b"}}"
     assert refused(BodyReader(OpenSessionBody).read, deep, None).code == "bad_request"
     body: Any = BodyReader(OpenSessionBody).read(
-        b'{"ttl":1,"meta":{"a":' + b"[" * 20 + b"]" * 20 + b"}}", "application/json"
+        b'{"ttl":1,"meta":{"a":' + b"[" * 100 + b"]" * 100 + b"}}", "application/json"
     )
     assert "deeper" in refused(parsing.meta_json, body.meta).detail
 

@@ -107,9 +107,9 @@ def test_deeply_nested_payloads_are_refused() -> None:
     nested: object = 1
     for _ in range(JSON_DEPTH_MAX - 1):
         nested = [nested]
-    assert to_bytes(nested, "data", 100)[1] is None
+    assert to_bytes(nested, "data", 1_000)[1] is None
     with pytest.raises(Problem, match="data: nests deeper than 12"):
-        to_bytes([nested], "data", 100)
+        to_bytes([nested], "data", 1_000)
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,11 @@ def ms_of(length: Length, name: str = "", *, least_ms: int = 0, most_ms: int = M
     return ms
 
 
+def delay_ms_of(delay: Length) -> int:
+    """Convert a delay to milliseconds, as `ms_of` does. A negative one, such as `due - now`, is 0."""
+    return max(0, ms_of(delay, "delay", least_ms=-MS_MAX))
+
+
 def spell(ms: int) -> str:
     """Return a duration as text in its largest exact unit, such as `90s`."""
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)):

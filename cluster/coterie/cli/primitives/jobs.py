@@ -17,6 +17,7 @@ from coterie.cli.support.verbs import (
     PrimitiveCommand,
     Verb,
     option,
+    parse_json,
     part,
     standard_input,
 )
@@ -60,7 +61,8 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
     if (tube is None) != (after is None):
         raise click.UsageError("--dead-letter and --after must be used together")
     rule = None if tube is None else {"tube": tube, "after": after}
-    return values | {"body": tuple(bodies), "dead_letter": rule}
+    parsed = map(parse_json, bodies) if values.pop("json") else bodies
+    return values | {"body": tuple(parsed), "dead_letter": rule}
 
 
 def with_error(values: dict[str, Any]) -> dict[str, Any]:
@@ -108,6 +110,7 @@ GROUP = PrimitiveCommand(
                     metavar="FILE",
                 ),
                 option("lines", "Put one job for each line of standard input.", kind="switch"),
+                option("json", "Each body is a JSON value, not text.", kind="switch"),
                 CliParameter(
                     name="key",
                     flag="--job-key",

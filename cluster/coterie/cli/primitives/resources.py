@@ -8,7 +8,15 @@ from coterie.api.tickets import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
-from coterie.cli.support.verbs import OPEN_SESSION, SESSION, CliParameter, PrimitiveCommand, Verb
+from coterie.cli.support.verbs import (
+    JSON_DATA,
+    OPEN_SESSION,
+    SESSION,
+    CliParameter,
+    PrimitiveCommand,
+    Verb,
+    with_json_data,
+)
 from coterie.client.rpc import operations
 
 RESOURCES = NameSource(operations.list_resources.path, "resources")
@@ -25,7 +33,8 @@ GROUP = PrimitiveCommand(
         Verb(
             name="issue",
             operation=operations.issue_ticket,
-            parameters=(_TICKET,),
+            parameters=(_TICKET, JSON_DATA),
+            prepare=with_json_data,
             columns=("name", "ticket", "token", "session", "created", "claimant"),
             id_field="ticket",
             examples=("coterie resources issue gpus gpu-1 --data 10.0.0.7:9000",),

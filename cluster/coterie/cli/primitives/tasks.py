@@ -14,6 +14,7 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import (
+    JSON_DATA,
     OPEN_SESSION,
     CliParameter,
     PrimitiveCommand,
@@ -23,6 +24,7 @@ from coterie.cli.support.verbs import (
     payload,
     read_input,
     token_pairs,
+    with_json_data,
 )
 from coterie.client.rpc import operations
 
@@ -50,6 +52,7 @@ def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
     Raises:
         click.UsageError: no tasks, both ids and a file, or an invalid file.
     """
+    values = with_json_data(values)
     ids, data, file = values["tasks"], values.pop("data"), values.pop("file")
     if (file is None) == (not ids):
         raise click.UsageError("missing tasks; give their ids, or --file")
@@ -122,6 +125,7 @@ GROUP = PrimitiveCommand(
             parameters=(
                 CliParameter(name="tasks", is_many=True, metavar="[TASK]..."),
                 option("data", "Data for the workers."),
+                JSON_DATA,
                 option("file", "JSON list of tasks in the format of the API; - is standard input."),
             ),
             prepare=with_tasks,
@@ -141,8 +145,10 @@ GROUP = PrimitiveCommand(
                 part("pool", POOLS),
                 CliParameter(name="task", is_required=True),
                 option("data", "Data for the worker.", kind="payload"),
+                JSON_DATA,
                 *_SCHEDULE,
             ),
+            prepare=with_json_data,
             make_body=with_schedule,
             columns=_COUNTS,
             id_field="pool",

@@ -6,6 +6,7 @@ A `Verb` declares the operation, its parameters and the output. The code here ru
 from __future__ import annotations
 
 import base64
+import json
 import re
 import sys
 import threading
@@ -159,6 +160,7 @@ def option(name: str, text: str, **more: Any) -> CliParameter:
     return CliParameter(name=name, flag=f"--{name.replace('_', '-')}", help=text, **more)
 
 
+JSON_DATA = option("json", "--data is a JSON value, not text.", kind="switch")
 OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)"
 SESSIONS = NameSource(operations.list_sessions.path, "sessions", "session")
 SESSION = option(
@@ -446,8 +448,30 @@ def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
     return f"\n… more after {following}" if following is not None and form == "table" else ""
 
 
-def payload(value: str | bytes) -> str | FieldValues:
-    """Return text as it is, and other bytes as the object that the API expects."""
+def parse_json(text: str | bytes) -> object:
+    """Return the value of a payload that was given with `--json`."""
+    try:
+        value = json.loads(text)
+        # Python also reads NaN and Infinity.
+        json.dumps(value, allow_nan=False)
+    except (ValueError, RecursionError) as error:
+        raise click.BadParameter(f"invalid JSON: {error}", param_hint="--json") from None
+    return value
+
+
+def with_json_data(values: FieldValues) -> FieldValues:
+    """Apply `--json` to `--data`."""
+    if not values.pop("json"):
+        return values
+    if values["data"] is None:
+        raise click.UsageError("--json needs --data")
+    return values | {"data": parse_json(values["data"])}
+
+
+def payload(value: object) -> object:
+    """Return text and JSON values as they are, and other bytes as the object that the API expects."""
+    if not isinstance(value, str | bytes):
+        return value
     # Python decodes invalid UTF-8 in arguments to surrogates.
     data = value.encode(errors="surrogateescape") if isinstance(value, str) else value
     try:

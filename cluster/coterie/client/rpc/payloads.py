@@ -9,24 +9,30 @@ import base64
 import json
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
 Payload: TypeAlias = str | bytes | int | float | bool | list[Any] | dict[str, Any]
 """Readers get the same value. Lists and dicts cannot contain bytes."""
 
+Default: TypeAlias = Callable[[Any], Any]
+"""Returns a JSON value for an object that JSON does not support, as `default` of `json.dumps`."""
+
 _MESSAGE_LENGTH_MAX = 1_000
 
 
-def payload_of(data: Payload) -> object:
+def payload_of(data: Any, default: Default | None = None) -> object:
     """Return the JSON value of a payload.
 
     Raises:
-        TypeError: it contains a value that JSON does not support, such as bytes or a datetime.
+        TypeError: it contains a value that JSON does not support, such as a datetime, and there is no
+            `default`.
         ValueError: it is a dict that would be read as bytes, or contains a number that is not finite.
     """
     if isinstance(data, bytes):
         return _base64(data)
+    if default is not None:
+        data = json.loads(json.dumps(data, default=default))
     if isinstance(data, dict) and data.keys() == {"base64"}:
         raise ValueError(
             f"{data!r} would be read as bytes; pass the bytes, or a dict with other keys"
@@ -55,8 +61,15 @@ def _base64(data: bytes) -> dict[str, str]:
 def _plain(data: object) -> object:
     """Return a value that is valid JSON; the encoder of requests would silently change others."""
     if not isinstance(data, str):
-        json.dumps(data, allow_nan=False)
+        json.dumps(data, allow_nan=False, default=_refuse)
     return data
+
+
+def _refuse(value: object) -> None:
+    raise TypeError(
+        f"JSON does not support {type(value).__name__}; convert the value, or pass a function that "
+        "does to put or issue, such as default=str"
+    )
 
 
 def payload_in(found: Any) -> Any:

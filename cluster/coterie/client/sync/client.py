@@ -25,7 +25,7 @@ from coterie.client.locks import Candidacy, Lock, Locks
 from coterie.client.rooms import Place, Room
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
-from coterie.client.rpc.payloads import Payload
+from coterie.client.rpc.payloads import Default, Payload
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.responses import (
     BatchResult,
@@ -434,10 +434,15 @@ class SyncSession(SessionMixin):
         data: Payload | None = None,
         *,
         on_state: OnState | None = None,
+        default: Default | None = None,
     ) -> SyncOffer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and keeps the claim.
+
+        Args:
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
@@ -446,7 +451,9 @@ class SyncSession(SessionMixin):
         """
         return SyncOffer(
             self._portal,
-            self._portal.run(self._inner.issue(resource, ticket, data, on_state=on_state)),
+            self._portal.run(
+                self._inner.issue(resource, ticket, data, on_state=on_state, default=default)
+            ),
         )
 
     def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
@@ -1644,18 +1651,22 @@ class SyncTube(TubeMixin):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        default: Default | None = None,
     ) -> JobPut:
         """Put a job.
 
         Args:
             body: text, bytes or a JSON value. Workers get the same value.
             priority: jobs with smaller numbers come first.
-            delay: time until the job is ready. Time without a leader does not count.
+            delay: time until the job is ready; a negative one is 0. Time without a leader does not
+                count.
             ttr: length of a reservation without renewals; by default, a minute.
             key: a unique key. The tube accepts no other job with this key while the job exists.
             dead_letter: where to move the job after too many failed attempts, such as
                 `{"tube": "failed", "after": 5}`.
             at: the time when the job is ready, instead of `delay`.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Raises:
             DuplicateKey: the tube has a job with this key.
@@ -1673,6 +1684,7 @@ class SyncTube(TubeMixin):
                 key=key,
                 dead_letter=dead_letter,
                 at=at,
+                default=default,
             )
         )
 
@@ -1939,6 +1951,7 @@ class SyncPool(Handle):
         replace: bool = False,
         cap: int | None = None,
         give_back: bool | None = None,
+        default: Default | None = None,
     ) -> TasksPut:
         """Add or update tasks.
 
@@ -1948,6 +1961,8 @@ class SyncPool(Handle):
             replace: remove all other tasks.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
@@ -1955,7 +1970,7 @@ class SyncPool(Handle):
             TasksPut(pool='reports', added=1, ...)
         """
         return self._portal.run(
-            self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back)
+            self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back, default=default)
         )
 
     def show(self) -> PoolView:

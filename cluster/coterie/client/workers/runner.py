@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, ClassVar, TypeVar, overload
 
-from coterie.api.schema.durations import Length, ms_of, spell
+from coterie.api.schema.durations import Length, delay_ms_of, ms_of, spell
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.renewer import LeaseRenewer, call_safely
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
@@ -130,7 +130,7 @@ class Task(Attempt):
         """
         await self._end(
             operations.release_tasks,
-            delay_ms=ms_of(delay, "delay"),
+            delay_ms=delay_ms_of(delay),
             error=failure_of(error),
             final=None if error is None else final,
         )

@@ -12,7 +12,7 @@ import msgspec
 
 from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
 from coterie.gateway import replies
-from coterie.gateway.operations.parsing import TOO_MANY_VALUES, VALUES_MAX
+from coterie.gateway.operations.parsing import BODY_DEPTH_MAX, TOO_MANY_VALUES, VALUES_MAX
 from coterie.gateway.replies import Response
 from coterie.net import websocket
 from coterie.wire import cbor
@@ -59,7 +59,7 @@ def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
     items: list[Item[Any]]
     try:
         if is_cbor:
-            value = cbor.decode(payload, max_bytes=len(payload), max_depth=cbor.DEPTH_MAX + 2)
+            value = cbor.decode(payload, max_bytes=len(payload), max_depth=BODY_DEPTH_MAX + 2)
             items = cbor.convert({"items": value}, _CborMessage).items
             for item in items:
                 item.body = b"" if item.body is None else cbor.encode(item.body)

@@ -25,7 +25,9 @@ KEY_LENGTH_MAX: Final = 255
 TTL_MS_MIN: Final = 100
 TTL_MS_MAX: Final = 30 * 86_400_000
 META_BYTES_MAX: Final = 4096
-JSON_DEPTH_MAX: Final = 12
+JSON_DEPTH_MAX: Final = 100
+# A payload is at most five levels deep in its body, as the data of a task in a batch.
+BODY_DEPTH_MAX: Final = JSON_DEPTH_MAX + 5
 QUERY_FIELDS_MAX: Final = 16
 
 VALUES_MAX: Final = 100_000
@@ -89,7 +91,7 @@ class BodyReader:
         if cbor.has_more_values(data, VALUES_MAX):
             raise bad_request("body", TOO_MANY_VALUES)
         try:
-            value = cbor.decode_plain(data, max_bytes=len(data))
+            value = cbor.decode_plain(data, max_bytes=len(data), max_depth=BODY_DEPTH_MAX)
         except cbor.WireError as error:
             raise bad_request("body", str(error)) from None
         return self.convert(value)
