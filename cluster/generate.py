@@ -168,7 +168,7 @@ class SyncClient:
         if "signals" in _names(method):
             # Only the calling thread can be the main thread, which receives them.
             call = call.replace("signals=signals", "signals=False")
-            call = f"self._serve({call}, signals, grace)"
+            call = f"self._serve(lambda: {call}, signals, grace)"
         elif returns.startswith("AsyncGenerator"):
             call = f"self._portal.each({call})"
         elif kind != returns and self._is_handle(kind):

@@ -54,7 +54,7 @@ from coterie.client.tickets import Resource
 from coterie.client.workers.attempts import MAX_FAILURES
 from coterie.client.workers.elections import Election
 from coterie.client.workers.runner import Runner, Task
-from coterie.client.workers.service import Handler
+from coterie.client.workers.service import Handler, stop_services
 from coterie.client.workers.worker import OnError, Worker
 
 
@@ -112,18 +112,20 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close all sessions made by `session`, then all connections. Can be called again.
+        """Stop workers, runners and elections, then close sessions and connections. Can be called again.
 
-        Sessions opened by `open_session` stay open; close them with `close_session`. Requests in
-        progress have a few seconds to finish. After that, every use of the client raises a
-        `RuntimeError`.
+        Functions in progress have the `grace` of their `run`, and requests a few seconds. Sessions opened
+        by `open_session` stay open. Afterwards, every use of the client raises a `RuntimeError`.
 
         Examples:
             >>> await client.close()
             >>> session.state
             'free'
         """
-        await self._connection.close()
+        try:
+            await stop_services(self._connection)
+        finally:
+            await self._connection.close()
 
     @property
     def clock(self) -> Callable[[], int]:
@@ -231,7 +233,7 @@ class Client:
                 When it raises an exception, `on_error` applies.
             concurrency: number of jobs at the same time.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: pause before the first retry. It doubles with every failure, up to an hour.
+            retry: longest pause before the first retry. It doubles with every failure, up to an hour.
             max_failures: bury a job without a dead letter after this many failures; None: never.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
@@ -286,7 +288,7 @@ class Client:
             concurrency: number of tasks at the same time.
             ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
             name: name of its session.
-            retry: pause before the first retry of a task. It doubles with every failure, up to 5 minutes.
+            retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, unless the task has its own limit;
                 None: never.
@@ -305,6 +307,7 @@ class Client:
             orders
         """
         return Runner(
+            self._connection,
             self._new_lease,
             pool,
             concurrency=concurrency,
@@ -623,3 +626,8 @@ class Client:
             []
         """
         return await self._connection.call(request, timeout_ms=timeout_ms, policy=policy)
+
+
+def connection_of(client: Client) -> Connection:
+    """Return the connection of a client, for the sync client."""
+    return client._connection

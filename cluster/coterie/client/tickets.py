@@ -100,7 +100,7 @@ class Claim(HeldBySession):
         Raises:
             LockLost: the ticket is not held.
         """
-        data: object = payload_in(self._current_grant().details.data)
+        data: Payload | None = payload_in(self._current_grant().details.data)
         return data
 
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:

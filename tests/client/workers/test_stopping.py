@@ -248,3 +248,77 @@ async def test_a_program_may_handle_signals_itself(
         out, err = await process.communicate()
         assert (process.returncode, out, err) == (7, b"reported\n", b"")
     assert not await is_held(served, kind)
+
+
+BESIDE = """
+import asyncio, sys
+from coterie import Client, SyncClient
+
+endpoint, how = sys.argv[1:]
+
+async def work(held):
+    print("begun", flush=True)
+    await asyncio.sleep(3_600)
+
+def lead(held):
+    print("begun", flush=True)
+    while True:
+        held.ensure_held()
+
+async def main():
+    async with Client(endpoint) as client:
+        if how == "task":
+            working = asyncio.create_task(client.worker("t", handle=work).run())
+            await asyncio.sleep(3_600)
+        if how == "gather":
+            await asyncio.gather(client.worker("t", handle=work).run(grace=0), asyncio.sleep(3_600))
+        while True:
+            await client.election("g").run(work)
+
+if how == "sync loop":
+    with SyncClient(endpoint) as client:
+        election = client.election("g")
+        while True:
+            election.run(lead)
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("how", ["task", "gather", "loop", "sync loop"])
+async def test_sigterm_ends_a_program_that_would_continue(served: ServedNode, how: str) -> None:
+    """A background task leaves the signal alone. The others release their work first."""
+    async with running(BESIDE, served.endpoint, how) as process:
+        process.send_signal(signal.SIGTERM)
+        assert await process.communicate() == (b"", b"")
+        assert process.returncode == (-signal.SIGTERM if how == "task" else 0)
+    assert await is_held(served, "worker") == (how == "task")
+    assert not await is_held(served, "election")
+
+
+FORKING = """
+import multiprocessing, signal, sys, time, warnings
+from coterie import SyncClient
+
+warnings.simplefilter("ignore", DeprecationWarning)
+
+def work(job):
+    print("begun", flush=True)
+    for _ in range(10):
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(20,))
+        child.start()
+        # As `Pool` does at the end of its block.
+        child.terminate()
+        child.join()
+        print(child.exitcode)
+    worker.stop()
+
+with SyncClient(sys.argv[1]) as client:
+    worker = client.worker("t", handle=work)
+    worker.run()
+"""
+
+
+async def test_sigterm_ends_the_children_of_a_handler(served: ServedNode) -> None:
+    """Also directly after the fork."""
+    async with running(FORKING, served.endpoint) as process:
+        assert await process.communicate() == (b"-15\n" * 10, b"")

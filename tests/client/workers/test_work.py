@@ -326,7 +326,7 @@ class TestWorker:
         assert {"buried after 3 failures", "moved to failed after 4 failures"} <= reported
 
     async def test_a_job_that_killed_its_workers_is_buried(self, client: Client) -> None:
-        """The handler is not called again."""
+        """It keeps its error, and the handler is not called again before a kick."""
         tube = client.tube("t")
         await tube.put("x")
         for _ in range(2):
@@ -342,7 +342,12 @@ class TestWorker:
         worker = client.worker("t", handle=handle, max_failures=2)
         await worker.run()
         assert seen == ["y"]
-        assert (await tube.show())["buried"] == 1
+        shown = (await client.call(Request("GET", f"/v1/jobs/{job.id}"))).body
+        assert (shown["state"], shown["last_error"]["type"]) == ("buried", "MemoryError")
+        await tube.kick()
+        worker = client.worker("t", handle=handle, max_failures=2)
+        await worker.run()
+        assert seen == ["y", "x"]
 
     async def test_exceptions_of_handlers_are_logged(
         self, client: Client, caplog: pytest.LogCaptureFixture
@@ -358,7 +363,7 @@ class TestWorker:
         await worker.run()
         [record] = caplog.records
         assert (record.name, record.levelname) == ("coterie", "ERROR")
-        assert "retried in 4s" in record.getMessage()
+        assert "retried in " in record.getMessage()
         assert "next(iter(()))" in str(record.exc_text)
 
     async def test_an_invalid_request_ends_the_worker(self, client: Client) -> None:
@@ -487,7 +492,8 @@ class TestRunner:
 
         await runner.run()
         released = [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
-        assert [each.delay_ms for each in released] == [20, 40, 80, 160]
+        for each, limit_ms in zip(released, (20, 40, 80, 160), strict=True):
+            assert limit_ms / 2 <= each.delay_ms <= limit_ms
         assert (await pool.show())["task_count"] == 1
 
     async def test_a_failing_task_does_not_block_others(self, client: Client) -> None:

@@ -888,7 +888,7 @@ class SyncClient(ClientMixin):
                 When it raises an exception, `on_error` applies.
             concurrency: number of jobs at the same time.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: pause before the first retry. It doubles with every failure, up to an hour.
+            retry: longest pause before the first retry. It doubles with every failure, up to an hour.
             max_failures: bury a job without a dead letter after this many failures; None: never.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
@@ -945,7 +945,7 @@ class SyncClient(ClientMixin):
             concurrency: number of tasks at the same time.
             ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
             name: name of its session.
-            retry: pause before the first retry of a task. It doubles with every failure, up to 5 minutes.
+            retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, unless the task has its own limit;
                 None: never.
@@ -1906,16 +1906,19 @@ class SyncWorker(SyncAttemptService):
 
     _inner: Worker
 
-    def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that handlers have after a signal, before their jobs are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that handlers have after a signal or `client.close()`, before their jobs are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> def send(job):
@@ -1926,7 +1929,7 @@ class SyncWorker(SyncAttemptService):
             >>> worker.run()
             welcome
         """
-        self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
+        self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
 
 
 class SyncPool(Handle):
@@ -2072,16 +2075,19 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
 
     _inner: Runner
 
-    def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that functions have after a signal, before their tasks are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that functions have after a signal or `client.close()`, before their tasks are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
@@ -2093,7 +2099,11 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
             >>> runner.run()
             orders
         """
-        self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
+        self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
+
+    _SUSPECT_WAIT_S = 10.0
+
+    _SUSPECT_ALONE_S = 60.0
 
     _task_class = SyncTask
 
@@ -2121,7 +2131,7 @@ class SyncElection(SyncService):
         return self._portal.run(self._inner.leader())
 
     def run(
-        self, lead: Handler[SyncCandidacy], *, signals: bool = True, grace: Length = GRACE
+        self, lead: Handler[SyncCandidacy], *, signals: bool | None = None, grace: Length = GRACE
     ) -> None:
         """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
 
@@ -2132,11 +2142,13 @@ class SyncElection(SyncService):
             lead: a function that is called with the leadership. When the leader is deposed or should
                 stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
-            grace: time that a function in a thread has after a signal.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task.
+            grace: time that a function in a thread has after a signal or `client.close()`.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: an earlier `run` was stopped.
 
         Examples:
             >>> def lead(leadership):
@@ -2145,7 +2157,7 @@ class SyncElection(SyncService):
             leading scheduler
         """
         self._serve(
-            self._inner.run(
+            lambda: self._inner.run(
                 in_thread(SyncCandidacy, self._portal, lead), signals=False, grace=grace
             ),
             signals,

@@ -16,7 +16,7 @@ from functools import partial, wraps
 from typing import Any, ClassVar, Self, TypeVar, overload
 
 from coterie.api.schema.durations import Length
-from coterie.client.aio import Client
+from coterie.client.aio import Client, connection_of
 from coterie.client.jobs import Job
 from coterie.client.leases.held import Acquirable, leave_token, loss_of, release_token, with_token
 from coterie.client.session import Session
@@ -29,7 +29,16 @@ from coterie.client.sync.portal import (
     statement_of,
 )
 from coterie.client.workers.runner import Runner
-from coterie.client.workers.service import Handler, Service, end_cancelled_run, stop_on_signal
+from coterie.client.workers.service import (
+    Handler,
+    Service,
+    check_result,
+    checked,
+    end_cancelled_run,
+    services_of,
+    stop_on_signal,
+    stop_services,
+)
 from coterie.client.workers.signals import on_signals
 from coterie.errors import CoterieError, LockLost
 
@@ -60,17 +69,26 @@ class ClientMixin(Closing):
 
     def _wrap(self, inner: Client) -> None:
         self._inner = inner
-        self._portal = Portal(inner.close)
+        # At the end of the program, there is no time to wait for services.
+        self._portal = Portal(connection_of(inner).close)
 
     def close(self) -> None:
-        """Close all sessions made by `session`, all connections, and the background thread.
+        """Stop workers, runners and elections, then close sessions, connections and the background thread.
+
+        Functions in progress have the `grace` of their `run`.
 
         Examples:
             >>> client.close()
             >>> session.state
             'free'
         """
-        self._portal.close()
+        try:
+            if services_of(connection := connection_of(self._inner)):
+                # While their functions can still use the client. It may be closed already.
+                with suppress(RuntimeError):
+                    self._portal.run(stop_services(connection))
+        finally:
+            self._portal.close()
 
 
 class SessionMixin(Handle):
@@ -250,11 +268,13 @@ class ServiceMixin(Handle):
         """
         self._portal.soon(partial(self._inner.stop, grace=grace))
 
-    def _serve(self, running: Coroutine[Any, Any, None], signals: bool, grace: Length) -> None:
+    def _serve(
+        self, run: Callable[[], Coroutine[Any, Any, None]], signals: bool | None, grace: Length
+    ) -> None:
         on_signal = partial(self._portal.soon, partial(stop_on_signal, self._inner, grace))
-        with on_signals(on_signal) if signals else nullcontext():
+        with nullcontext() if signals is False else on_signals(on_signal):
             try:
-                self._portal.run(running)
+                self._portal.run(run())
             except BaseException:
                 # Such as one raised by a signal handler of the program: release everything first.
                 with suppress(RuntimeError):
@@ -300,14 +320,14 @@ def in_thread(
         kind: class of the sync handle.
 
     Raises:
-        TypeError: the function is a coroutine function.
+        TypeError: the function is a coroutine function or a generator function.
     """
-    if inspect.iscoroutinefunction(function):
+    if inspect.iscoroutinefunction(checked(function)):
         raise TypeError(f"{function!r} is a coroutine function; use the asyncio Client for it")
 
     @wraps(function)
-    def call(inner: Any) -> object:
-        return function(kind(portal, inner))
+    def call(inner: Any) -> None:
+        check_result(function, function(kind(portal, inner)))
 
     return call
 

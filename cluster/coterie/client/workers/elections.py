@@ -26,7 +26,7 @@ from coterie.client.refusals import LockHeld, SessionExpired, SessionNotFound
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.session import Session
-from coterie.client.workers.service import GRACE, Handler, Service, first_of
+from coterie.client.workers.service import GRACE, Handler, Service, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
 # Pause after the session was lost, or could not be opened.
@@ -68,8 +68,7 @@ class Election(Service):
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
     ):
-        super().__init__(f"election of {group}")
-        self._connection = connection
+        super().__init__(connection, f"election of {group}")
         self._new_lease = new_lease
         self._group = group
         self._session_name = name
@@ -96,7 +95,7 @@ class Election(Service):
         return Leader(session, token, name)
 
     async def run(
-        self, lead: Handler[Candidacy], *, signals: bool = True, grace: Length = GRACE
+        self, lead: Handler[Candidacy], *, signals: bool | None = None, grace: Length = GRACE
     ) -> None:
         """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
 
@@ -107,11 +106,13 @@ class Election(Service):
             lead: a function that is called with the leadership. When the leader is deposed or should
                 stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
-            grace: time that a function in a thread has after a signal.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task.
+            grace: time that a function in a thread has after a signal or `client.close()`.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: an earlier `run` was stopped.
 
         Examples:
             >>> async def lead(leadership):
@@ -119,6 +120,7 @@ class Election(Service):
             >>> await client.election("scheduler", name="web-1").run(lead)
             leading scheduler
         """
+        checked(lead)
         async with self._running(signals, grace):
             while not self._stopping.is_set():
                 if self._abandoned:

@@ -16,21 +16,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, ClassVar, TypeVar, overload
 
-from coterie.api.schema.durations import Length, delay_ms_of, ms_of, spell
+from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.renewer import LeaseRenewer, call_safely
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.refusals import NotFound, PoolNotFound, Revoked
 from coterie.client.rpc import operations
-from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.payloads import failure_of, payload_in
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import AssignedTask, TaskToken
 from coterie.client.session import Session
-from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
-from coterie.client.workers.service import GRACE, Handler, first_of
+from coterie.client.workers.attempts import CRASHES, MAX_FAILURES, AttemptService, TooManyFailures
+from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
 # How long one request waits for tasks.
@@ -190,8 +191,13 @@ class Runner(AttemptService):
         orders
     """
 
+    # Tasks may run forever.
+    _SUSPECT_WAIT_S = 10.0
+    _SUSPECT_ALONE_S = 60.0
+
     def __init__(
         self,
+        connection: Connection,
         new_lease: Callable[..., SessionLease],
         pool: str,
         *,
@@ -205,6 +211,7 @@ class Runner(AttemptService):
         on_error: Callable[[Task | None, Exception], object] | None = None,
     ):
         super().__init__(
+            connection,
             f"runner of {pool}",
             concurrency=concurrency,
             retry=retry,
@@ -237,29 +244,32 @@ class Runner(AttemptService):
             ...     print("report for", task.slot_ms)
         """
         if not isinstance(do, str):
-            self._for_all = do
+            self._for_all = checked(do)
             return do
         id_ = do
 
         def register(function: F) -> F:
-            self._by_id[id_] = function
+            self._by_id[id_] = checked(function)
             return function
 
         return register
 
-    async def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    async def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
 
         If the session is lost, the functions in progress are cancelled, and a new session is opened. If this
         task is cancelled, the functions are cancelled as well, and their tasks are released.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that functions have after a signal, before their tasks are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that functions have after a signal or `client.close()`, before their tasks are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> counts = await client.pool("imports").put(["orders"])
@@ -304,6 +314,10 @@ class Runner(AttemptService):
 
     async def _update(self, session: Session, lease: SessionLease) -> None:
         """Ask for the assigned tasks, start new ones, and wait until there may be more."""
+        await self._raise_if_blocked()
+        if self._suspicions and len(self._calls) > 1:
+            await first_of({*self._suspicions, *self._calls})
+            return
         if len(self._abandoned) < self._concurrency:
             try:
                 tasks, given_back = await self._work(lease)
@@ -335,7 +349,7 @@ class Runner(AttemptService):
         request = operations.take_tasks(
             self._pool,
             session=session.id,
-            limit=self._concurrency - len(self._abandoned),
+            limit=1 if self._suspicions else self._concurrency - len(self._abandoned),
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
             confirm=True,
@@ -377,20 +391,42 @@ class Runner(AttemptService):
                 task = Task(session, lease, self._pool, assignment)
                 function = self._by_id.get(task.id, self._for_all)
                 assert function is not None, "the request names the tasks with functions"
-                attempt = self._start_call(self._attempt(task, function))
+                attempt = self._start_attempt(task, function)
                 self._assigned[assignment.token] = task, attempt
+
+    def _may_be_suspect(self, held: Task) -> bool:
+        return held.failures > 0
+
+    async def _is_suspect(self, held: Task) -> bool:
+        # Only at its last attempt, so that the tasks of a lost machine start again at the same time.
+        shown = await self._connection.send(operations.get_task(self._pool, held.id))
+        is_last = self._is_last(held) or held.failures + 1 == shown.max_failures
+        return is_last and shown.last_error is not None and shown.last_error.type in CRASHES
 
     async def _failed(self, held: Task, error: Exception) -> None:
         self._report(held, error)
         if held.state == "free":
             self._log_failure(held, error, "its function had ended the task")
             return
+        if isinstance(error, TooManyFailures):
+            self._log_failure(held, error, "given up")
+            await self._give_up(held, error)
+            return
         is_last, pause_ms = self._is_last(held), self._retry_pause_ms(held)
-        result = f"retried in {spell(pause_ms)} or later"
+        result = f"retried in {roughly(pause_ms)} or later"
         if is_last:
             result = f"given up after {held.failures + 1} failures"
         self._log_failure(held, error, result)
         await held.release(delay=pause_ms / 1_000, error=error, final=is_last)
+
+    async def _give_up(self, held: Task, error: Exception) -> None:
+        """Give a task up. This needs an error, so repeat that of its last attempt."""
+        failure: object = failure_of(error)
+        with suppress(CoterieError):
+            shown = await self._connection.send(operations.get_task(self._pool, held.id))
+            if (last := shown.last_error) is not None:
+                failure = {"type": last.type, "message": last.message, "worker": last.worker}
+        await held._end(operations.release_tasks, error=failure, final=True)
 
     def _lost(self, held: Task, loss: LockLost) -> None:
         # The loss of the session is reported once, not for each task.

@@ -12,14 +12,15 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, nullcontext, suppress
+from contextvars import Context, copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, interrupt
-from coterie.client.rpc.connection import LOG
-from coterie.client.workers.signals import on_signals
+from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.workers.signals import on_signals, on_signals_if_main
 from coterie.errors import CoterieError, LockLost
 
 # Kubernetes kills a container 30 s after SIGTERM.
@@ -31,6 +32,29 @@ R = TypeVar("R")
 W = TypeVar("W")
 Handler: TypeAlias = Callable[[W], object]
 """A function of the program that is called with a job, a task or a leadership."""
+
+# The services whose `run` is in progress.
+_RUNNING: set[Service] = set()
+
+
+def checked(handler: Handler[W]) -> Handler[W]:
+    """Return a handler.
+
+    Raises:
+        TypeError: it is a generator function, so a call would not run its code.
+    """
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError(f"{handler!r} is a generator function, which would never run; remove yield")
+    return handler
+
+
+def check_result(handler: Handler[Any], result: object) -> None:
+    """Raise `TypeError` if a handler has returned code that nothing will run."""
+    if inspect.iscoroutine(result):
+        result.close()
+    elif not (inspect.isgenerator(result) or inspect.isasyncgen(result)):
+        return
+    raise TypeError(f"{handler!r} returned {result!r}, which has not run; run it in the function")
 
 
 async def await_safely(awaitable: Awaitable[R]) -> R:
@@ -62,15 +86,17 @@ class Threads:
 
     def __init__(self, name: str):
         self._name = name
-        self._calls: SimpleQueue[tuple[Future[Any], Handler[Any], Any] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Future[Any], Context, Handler[Any], Any] | None] = (
+            SimpleQueue()
+        )
         self._idle = threading.Semaphore(0)
 
     def call(self, handler: Handler[W], argument: W) -> asyncio.Future[Any]:
-        """Call a function in a thread."""
+        """Call a function in a thread, with a copy of the current context variables."""
         outcome: Future[Any] = Future()
         if not self._idle.acquire(blocking=False):
             threading.Thread(target=self._serve, name=self._name, daemon=True).start()
-        self._calls.put((outcome, handler, argument))
+        self._calls.put((outcome, copy_context(), handler, argument))
         return asyncio.wrap_future(outcome)
 
     def close(self) -> None:
@@ -79,9 +105,9 @@ class Threads:
 
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
-            outcome, handler, argument = call
+            outcome, context, handler, argument = call
             try:
-                outcome.set_result(handler(argument))
+                outcome.set_result(context.run(handler, argument))
             except Exception as error:  # noqa: BLE001 - raised where it is awaited
                 # A StopIteration cannot be raised in a task.
                 outcome.set_exception(
@@ -89,7 +115,7 @@ class Threads:
                 )
             except BaseException as error:  # noqa: BLE001 - would only end this thread
                 outcome.set_exception(_wrapped(handler, error))
-            del call, outcome, handler, argument
+            del call, outcome, context, handler, argument
             self._idle.release()
         # For the next thread.
         self._calls.put(None)
@@ -110,11 +136,13 @@ class Service:
     """Calls handlers until it is stopped.
 
     Args:
+        connection: of the client that stops it when it is closed.
         name: name in logs, and of the threads.
         max_run_time: time limit of a handler.
     """
 
-    def __init__(self, name: str, *, max_run_time: Length | None = None):
+    def __init__(self, connection: Connection, name: str, *, max_run_time: Length | None = None):
+        self._connection = connection
         self._name = name
         self._max_run_ms = (
             None if max_run_time is None else ms_of(max_run_time, "max_run_time", least_ms=1)
@@ -122,14 +150,16 @@ class Service:
         self._is_unreachable = False
         self._stopping = asyncio.Event()
         self._has_signal = False
+        self._has_stopped = False
         self._ended = asyncio.Event()
         self._ended.set()
         # Tasks that call handlers, and handlers that continue in a thread although their task has ended.
         self._calls: set[asyncio.Task[Any]] = set()
-        self._abandoned: set[asyncio.Future[Any]] = set()
+        self._abandoned: dict[asyncio.Future[Any], str] = {}
         # Of the current run.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._threads: Threads
+        self._grace_ms = 0
         # Cancelled when `run` does not wait for handlers in threads any more.
         self._thread_deadline: asyncio.Future[None]
 
@@ -157,22 +187,39 @@ class Service:
         return {*self._calls, *self._abandoned}
 
     @asynccontextmanager
-    async def _running(self, signals: bool, grace: Length) -> AsyncIterator[None]:
+    async def _running(self, signals: bool | None, grace: Length) -> AsyncIterator[None]:
         """Prepare for calls of handlers, and end those in progress at the end of the block."""
+        self._grace_ms = ms_of(grace, "grace")
         loop = self._loop = asyncio.get_running_loop()
-        self._threads = Threads(f"coterie {self._name}")
-        self._thread_deadline = loop.create_future()
-        self._ended.clear()
         on_signal = partial(loop.call_soon_threadsafe, stop_on_signal, self, grace)
-        try:
-            with on_signals(on_signal) if signals else nullcontext():
+        listening = on_signals_if_main if signals is None else on_signals
+        with nullcontext() if signals is False else listening(on_signal):
+            # It would return at once, so a loop around it would spin.
+            if self._has_stopped:
+                raise RuntimeError(f"the {self._name} was stopped; create a new one")
+            self._threads = Threads(f"coterie {self._name}")
+            self._thread_deadline = loop.create_future()
+            self._ended.clear()
+            _RUNNING.add(self)
+            try:
                 try:
                     yield
                 finally:
                     await self._end_calls()
+            finally:
+                _RUNNING.discard(self)
+                self._has_stopped = self._stopping.is_set()
+                self._threads.close()
+                self._ended.set()
+
+    async def _close(self) -> None:
+        """Stop with the grace time of `run`, and wait until it has released its work."""
+        self.stop()
+        try:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._ended.wait(), self._grace_ms / 1_000)
         finally:
-            self._threads.close()
-            self._ended.set()
+            await end_cancelled_run(self)
 
     def _start_call(self, coroutine: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Start a task that calls a handler."""
@@ -238,12 +285,13 @@ class Service:
         try:
             async with timeout:
                 if inspect.iscoroutinefunction(handler):
-                    await await_safely(handler(held))
-                    return
-                result = await self._call_in_thread(handler, held, timeout)
-                if inspect.isawaitable(result):
-                    # Such as the result of a lambda that calls a coroutine function.
-                    await await_safely(result)
+                    result = await await_safely(handler(held))
+                else:
+                    result = await self._call_in_thread(handler, held, timeout)
+                    if inspect.isawaitable(result):
+                        # Such as the result of a lambda that calls a coroutine function.
+                        result = await await_safely(result)
+                check_result(handler, result)
         except TimeoutError as error:
             if timeout.expired():
                 raise TimeoutError(f"not finished after {spell(max_ms or 0)}") from error
@@ -267,12 +315,24 @@ class Service:
                     LOG.warning(
                         "%s: its function continues in a thread, which cannot be ended", held
                     )
-                    self._abandoned.add(thread)
-                    thread.add_done_callback(self._abandoned.discard)
+                    self._abandoned[thread] = str(held)
+                    thread.add_done_callback(self._abandoned.pop)
             if thread.done() and not isinstance(thread.exception(), LockLost):
                 # It has finished nevertheless.
                 return thread.result()
             raise
+
+
+def services_of(connection: Connection) -> list[Service]:
+    """Return the running services of a client."""
+    return [each for each in list(_RUNNING) if each._connection is connection]
+
+
+async def stop_services(connection: Connection) -> None:
+    """Stop the running services of a client, and wait until they have finished or released their work."""
+    # After a fork, those of the parent process have another loop.
+    loop = asyncio.get_running_loop()
+    await asyncio.gather(*(each._close() for each in services_of(connection) if each._loop is loop))
 
 
 # Also for the sync client, whose calling thread receives the signals.

@@ -14,12 +14,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
-from coterie.api.schema.durations import Length, spell
+from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import Job, release_all, reserve
 from coterie.client.leases.renewer import call_safely
+from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
-from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
-from coterie.client.workers.service import GRACE, Handler, first_of
+from coterie.client.workers.attempts import CRASHES, MAX_FAILURES, AttemptService, TooManyFailures
+from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
 # How long one request of a worker waits for jobs. The next one may go to another node.
@@ -59,6 +60,7 @@ class Worker(AttemptService):
         if not tubes:
             raise ValueError("name at least one tube")
         super().__init__(
+            connection,
             f"worker of {', '.join(tubes)}",
             concurrency=concurrency,
             retry=retry,
@@ -66,24 +68,26 @@ class Worker(AttemptService):
             max_failures=max_failures,
             max_run_time=max_run_time,
         )
-        self._connection = connection
         self._tubes = tubes
-        self._handle = handle
+        self._handle = checked(handle)
         self._on_error = on_error
         self._on_lost = on_lost
 
-    async def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    async def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
 
         If this task is cancelled, the handlers are cancelled as well, and their jobs are released.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that handlers have after a signal, before their jobs are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that handlers have after a signal or `client.close()`, before their jobs are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> async def send(job):
@@ -96,11 +100,19 @@ class Worker(AttemptService):
         """
         async with self._running(signals, grace):
             while not self._stopping.is_set():
-                if (free := self._concurrency - len(self._busy)) > 0:
-                    await self._unless_stopping(self._reserve(free))
-                else:
-                    await self._unless_stopping(first_of(self._busy))
+                await self._unless_stopping(self._update())
             await self._finish_calls()
+
+    async def _update(self) -> None:
+        """Start jobs, or wait until that may be possible."""
+        await self._raise_if_blocked()
+        free = self._concurrency - len(self._busy)
+        if self._suspicions or free <= 0:
+            await first_of(self._suspicions or self._busy)
+        else:
+            # The next job is probably a suspect too.
+            limit, self._alone = free if self._alone is None else 1, None
+            await self._reserve(limit)
 
     async def _reserve(self, limit: int) -> None:
         """Wait for jobs, and start their handlers."""
@@ -116,7 +128,7 @@ class Worker(AttemptService):
             return
         self._log_recovery()
         for job in jobs:
-            task = self._start_call(self._attempt(job, self._handle))
+            task = self._start_attempt(job, self._handle)
             task.add_done_callback(partial(self._release_unstarted, job))
 
     def _release_unstarted(self, job: Job, task: asyncio.Task[None]) -> None:
@@ -129,6 +141,15 @@ class Worker(AttemptService):
         # The cluster moves a job with a dead letter in time.
         return held.dead_letter is None and super()._has_failed_too_often(held)
 
+    def _may_be_suspect(self, held: Job) -> bool:
+        # Not after the first failure, if possible: most workers disappear for other reasons.
+        limit = self._max_failures if held.dead_letter is None else held.dead_letter["after"]
+        return held.failures >= (1 if limit == 2 else 2)
+
+    async def _is_suspect(self, held: Job) -> bool:
+        error = (await self._connection.call(operations.get_job(held.id))).body["last_error"]
+        return error is not None and error["type"] in CRASHES
+
     def _lost(self, held: Job, loss: LockLost) -> None:
         if self._on_lost is not None:
             loop = asyncio.get_running_loop()
@@ -139,12 +160,16 @@ class Worker(AttemptService):
         failures, pause_ms = held.failures + 1, self._retry_pause_ms(held)
         if held.state == "free":
             self._log_failure(held, error, "its handler had ended the job")
+        elif isinstance(error, TooManyFailures):
+            self._log_failure(held, error, "buried")
+            # Without an error, so that the job keeps that of its last attempt.
+            await held.bury()
         elif verdict == "bury" or (letter is None and self._is_last(held)):
             result = "buried" if verdict == "bury" else f"buried after {failures} failures"
             self._log_failure(held, error, result)
             await held.bury(error=error)
         else:
-            result = f"retried in {spell(pause_ms)}"
+            result = f"retried in {roughly(pause_ms)}"
             if letter is not None and failures >= letter["after"]:
                 result = f"moved to {letter['tube']} after {failures} failures"
             self._log_failure(held, error, result)

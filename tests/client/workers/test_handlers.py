@@ -1,0 +1,312 @@
+"""Handlers that kill their process, block their thread, or are not ordinary functions."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextvars import ContextVar
+from typing import Any
+
+import pytest
+
+from coterie import SyncClient
+from coterie.api.jobs import ReleaseJob
+from coterie.api.tasks import ReleaseTasks
+from coterie.client.aio import Client
+from coterie.client.rpc import operations
+from coterie.client.workers import attempts, service
+from coterie.client.workers.runner import Runner
+from coterie.testing.served_node import ServedNode
+from tests.polling import until
+
+KINDS = ("worker", "runner")
+USER: ContextVar[str] = ContextVar("USER")
+
+
+@pytest.fixture
+async def client(served: ServedNode) -> AsyncIterator[Client]:
+    """A client of this cluster."""
+    async with Client(served.endpoint) as client:
+        yield client
+
+
+def service_of(client: Any, kind: str, handle: Callable[[Any], object], **options: Any) -> Any:
+    """Return a worker or a runner of either client."""
+    if kind == "worker":
+        return client.worker("x", handle=handle, **options)
+    runner = client.runner("x", tick="5ms", **options)
+    runner.task(handle)
+    return runner
+
+
+async def put(client: Client, kind: str, *names: str, limit: int | None = None) -> None:
+    """Put jobs or tasks, with a limit of failures."""
+    if kind == "runner":
+        await client.pool("x").put([{"id": name, "max_failures": limit or 0} for name in names])
+        return
+    for name in names:
+        await client.tube("x").put(
+            name, dead_letter={"tube": "dead", "after": limit} if limit else None
+        )
+
+
+def name_of(held: Any) -> str:
+    """Return the name with which a job or task was put."""
+    return str(getattr(held, "body", held.id))
+
+
+async def crash(served: ServedNode, client: Client, kind: str) -> None:
+    """Take all jobs or tasks like a worker that then dies."""
+    if kind == "worker":
+        await client.call(operations.reserve_from_tubes(tubes=["x"], limit=99))
+    else:
+        opened = await client.open_session(ttl_ms=1_000)
+        await client.call(operations.take_tasks("x", session=opened.session, limit=99))
+    served.node.advance(61_000)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("limit", "concurrency"), [(2, 4), (3, 4), (3, 16)])
+async def test_after_crashes_each_runs_alone(
+    served: ServedNode, client: Client, kind: str, limit: int, concurrency: int
+) -> None:
+    """No other one is even held, because it would fail too. Afterwards, they run together again."""
+    await put(client, kind, *"abcd", limit=limit)
+    for _ in range(limit - 1):
+        await crash(served, client, kind)
+    held_counts: list[int] = []
+    together = asyncio.Barrier(3)
+
+    async def handle(held: Any) -> None:
+        if not held.failures:
+            await together.wait()
+            return
+        for _ in range(3):
+            if kind == "worker":
+                held_counts.append((await client.tube("x").show()).reserved)
+            else:
+                shown = await client.pool("x").show()
+                held_counts.append(shown.task_count - shown.free_count)
+
+    running = asyncio.create_task(service_of(client, kind, handle, concurrency=concurrency).run())
+    await until(lambda: len(held_counts) == 12)
+    assert set(held_counts) == {1}
+    await put(client, kind, "e", "f")
+    await together.wait()
+    await client.close()
+    await running
+
+
+async def test_tasks_of_a_lost_runner_start_together(served: ServedNode, client: Client) -> None:
+    """They may run forever, so only the last attempt runs alone."""
+    await put(client, "runner", "a", "b")
+    for _ in range(3):
+        await crash(served, client, "runner")
+    together = asyncio.Barrier(2)
+
+    async def handle(_: object) -> None:
+        await together.wait()
+        runner.stop()
+
+    runner = service_of(client, "runner", handle, concurrency=2)
+    await runner.run()
+
+
+async def test_a_suspect_does_not_wait_for_tasks_that_run_forever(
+    served: ServedNode, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It cannot be alone, so it does not keep new tasks away either."""
+    monkeypatch.setattr(Runner, "_SUSPECT_WAIT_S", 0.01)
+    monkeypatch.setattr(Runner, "_SUSPECT_ALONE_S", 3_600)
+    await put(client, "runner", "suspect", limit=2)
+    await crash(served, client, "runner")
+    await put(client, "runner", "other")
+    started = []
+
+    async def handle(task: Any) -> None:
+        started.append(task.id)
+        await asyncio.Future()
+
+    running = asyncio.create_task(service_of(client, "runner", handle, concurrency=3).run(grace=0))
+    await until(lambda: started == ["other", "suspect"])
+    await put(client, "runner", "new")
+    await until(lambda: "new" in started)
+    await client.close()
+    await running
+
+
+async def test_a_task_that_is_given_up_keeps_its_error(served: ServedNode, client: Client) -> None:
+    """The function is not called again."""
+    await put(client, "runner", "a")
+    await crash(served, client, "runner")
+    runner = service_of(client, "runner", print, max_failures=1, on_error=lambda *_: runner.stop())
+    await runner.run()
+    shown = await client.pool("x").task("a")
+    assert (shown["state"], shown["last_error"]["type"]) == ("failed", "session_expired")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_those_that_fail_together_return_at_different_times(
+    served: ServedNode, client: Client, kind: str
+) -> None:
+    """A `retry` above the usual cap is the cap."""
+    await put(client, kind, *"abcdefgh")
+
+    async def handle(_: object) -> None:
+        worker.stop()
+        raise OSError
+
+    worker = service_of(client, kind, handle, concurrency=8, retry="4h")
+    await worker.run()
+    taken = served.node.taken
+    delays = {each.delay_ms for each in taken if isinstance(each, ReleaseJob | ReleaseTasks)}
+    assert len(delays) == 8
+    assert 2 * 3_600_000 <= min(delays) <= max(delays) <= 4 * 3_600_000
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_blocked_threads(client: Client, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The retries of one job take no more slots. When all slots are blocked, `run` raises."""
+    monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
+    monkeypatch.setattr(attempts, "BLOCKED_S", 0.01, raising=False)
+    may_end, started, errors = threading.Event(), [], []
+
+    def handle(held: Any) -> None:
+        started.append(name_of(held))
+        if name_of(held) != "healthy":
+            may_end.wait()
+
+    def on_error(_: object, error: Exception) -> str:
+        errors.append(error)
+        return "release"
+
+    await put(client, kind, "blocks")
+    options = {"concurrency": 2, "max_run_time": "200ms", "retry": "1ms", "on_error": on_error}
+    running = asyncio.create_task(service_of(client, kind, handle, **options).run())
+    try:
+        await until(lambda: len(errors) >= 3)
+        await put(client, kind, "healthy")
+        await until(lambda: "healthy" in started)
+        await put(client, kind, "blocks too")
+        with pytest.raises(RuntimeError, match="all its threads are blocked"):
+            await running
+    finally:
+        may_end.set()
+    assert started == ["blocks", "healthy", "blocks too"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_each_call_gets_the_context_of_run(client: Client, kind: str) -> None:
+    """Although the calls share a thread."""
+    await put(client, kind, "a", "b", "c")
+    seen = []
+
+    def handle(held: Any) -> None:
+        seen.append(USER.get(None))
+        USER.set(name_of(held))
+        if len(seen) == 3:
+            loop.call_soon_threadsafe(worker.stop)
+
+    loop, worker = asyncio.get_running_loop(), service_of(client, kind, handle)
+    USER.set("main")
+    await worker.run()
+    assert seen == ["main"] * 3
+
+
+def generator(_: object) -> Iterator[None]:
+    """A generator function."""
+    yield
+
+
+async def async_generator(_: object) -> AsyncIterator[None]:
+    """An asynchronous generator function."""
+    yield
+
+
+async def forgets_await(_: object) -> Awaitable[None]:
+    """Return a coroutine."""
+    return asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("handle", [generator, async_generator])
+async def test_generator_functions_are_refused(client: Client, handle: Any) -> None:
+    """By all services of both clients."""
+    with SyncClient() as sync:
+        for each in (client, sync):
+            for kind in KINDS:
+                with pytest.raises(TypeError, match="generator function"):
+                    service_of(each, kind, handle)
+            with pytest.raises(TypeError, match="generator function"):
+                await each.election("x").run(handle)
+
+
+@pytest.mark.parametrize("returns", [generator, async_generator, forgets_await])
+async def test_a_function_that_returns_its_work_has_failed(
+    served: ServedNode, client: Client, returns: Any
+) -> None:
+    """A decorator hides the kind of a function. The sync client does not run coroutines."""
+
+    def decorated(held: object) -> object:
+        return returns(held)
+
+    def in_thread() -> None:
+        with SyncClient(served.endpoint) as sync:
+            sync.election("x").run(decorated)
+
+    for running in (client.election("x").run(decorated), asyncio.to_thread(in_thread)):
+        with pytest.raises(TypeError, match="has not run"):
+            await running
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("variant", ["asyncio", "sync"])
+async def test_close_lets_functions_finish(
+    served: ServedNode, client: Client, kind: str, variant: str
+) -> None:
+    """They can use the client until then, and their work is not done twice."""
+    await put(client, kind, "a")
+    begun, may_end = threading.Event(), threading.Event()
+    own: Any = (SyncClient if variant == "sync" else Client)(served.endpoint)
+
+    def handle(held: Any) -> object:
+        begun.set()
+        may_end.wait()
+        return own.tube("results").put(name_of(held))
+
+    def start(function: Any) -> asyncio.Task[None]:
+        return asyncio.create_task(asyncio.to_thread(function) if variant == "sync" else function())
+
+    worker = service_of(own, kind, handle)
+    running = start(worker.run)
+    await until(begun.is_set)
+    closing = start(own.close)
+    await until(lambda: closing.done() or getattr(worker, "_inner", worker)._stopping.is_set())
+    may_end.set()
+    await asyncio.gather(closing, running)
+    assert (await client.tube("results").show()).ready == 1
+    if kind == "worker":
+        shown = await client.tube("x").show()
+        assert shown.ready + shown.reserved + shown.delayed == 0
+    else:
+        assert (await client.pool("x").show()).task_count == 0
+
+
+async def test_close_releases_work_after_the_grace_time(served: ServedNode, client: Client) -> None:
+    """A leader resigns, and `run` returns without an error, but cannot be called again."""
+    await put(client, "worker", "a")
+    begun = asyncio.Barrier(3)
+
+    async def hang(_: object) -> None:
+        await begun.wait()
+        await asyncio.Future()
+
+    async with Client(served.endpoint) as own:
+        worker = own.worker("x", handle=hang)
+        running = asyncio.gather(worker.run(grace="1ms"), own.election("x").run(hang))
+        await begun.wait()
+    await running
+    assert (await client.tube("x").show()).ready == 1
+    assert await client.election("x").leader() is None
+    with pytest.raises(RuntimeError, match="was stopped"):
+        await worker.run()
