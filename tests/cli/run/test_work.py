@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 
 from coterie import SyncClient
 from tests.cli.machine import Shell, serving
-from tests.cli.running import coterie, finish
+from tests.cli.running import coterie, finish, line_of
 
 
 def work(shell: Shell, *words: str) -> list[str]:
@@ -28,6 +29,11 @@ def run(*words: str) -> tuple[int, str, str]:
 def counts(shell: Shell) -> list[str]:
     """Return the numbers of ready, delayed, reserved and buried jobs of "mail"."""
     return shell.line("coterie jobs tubes").out.split("\t")[1:5]
+
+
+def without_jitter(text: str) -> str:
+    """Replace the pause before a retry."""
+    return re.sub(r"retried in \w+", "retried in TIME", text)
 
 
 async def ended(pid: int) -> None:
@@ -75,9 +81,9 @@ def test_payloads_can_be_given_as_json(shell: Shell) -> None:
 def test_after_a_failure_a_job_is_released_or_buried(shell: Shell) -> None:
     """With a delay before the next attempt."""
     shell.run("jobs", "put", "mail", "one")
-    code, _, err = run(*work(shell, "--count", "1", "--", "sh", "-c", "exit 3"))
-    what = "job 1 of mail failed at attempt 1; retried in 1s"
-    assert (code, err) == (0, f"{what}: the command ended with exit code 3\n")
+    code, _, err = run(*work(shell, "--count", "1", "--retry", "1h", "--", "sh", "-c", "exit 3"))
+    what = "job 1 of mail failed at attempt 1; retried in TIME"
+    assert (code, without_jitter(err)) == (0, f"{what}: the command ended with exit code 3\n")
     assert counts(shell) == ["0", "1", "0", "0"]
     shell.run("jobs", "kick", "1")
     failing = ("--count", "1", "--on-error", "bury", "--", "false")
@@ -108,7 +114,7 @@ def test_a_command_that_takes_too_long_is_killed(shell: Shell) -> None:
             assert process.stderr is not None
             return await process.stderr.read()
 
-    assert asyncio.run(killed()).decode().endswith("retried in 1h: not finished after 500ms\n")
+    assert asyncio.run(killed()).decode().endswith(": not finished after 500ms\n")
     assert counts(shell) == ["0", "1", "0", "0"]
 
 
@@ -152,7 +158,9 @@ def test_a_second_signal_kills_the_command(shell: Shell) -> None:
 
     async def interrupted() -> int:
         script = "trap '' TERM INT; echo begun; exec sleep 600"
-        async with coterie(*work(shell, "--", "sh", "-c", script)) as process:
+        async with coterie(
+            *work(shell, "--kill-after", "10ms", "--", "sh", "-c", script)
+        ) as process:
             assert process.stdout is not None
             assert await process.stdout.readline() == b"begun\n"
             process.send_signal(signal.SIGTERM)
@@ -165,7 +173,7 @@ def test_a_second_signal_kills_the_command(shell: Shell) -> None:
 
 
 def test_an_unreachable_cluster_ends_with_4(tmp_path: Path) -> None:
-    """Before a job is reserved."""
+    """With --timeout, before a job is reserved."""
     with serving() as endpoint:
         pass
     words = work(Shell(endpoint, tmp_path), "--timeout", "1s", "--", "true")
@@ -226,8 +234,8 @@ def test_a_failed_task_is_retried_later(shell: Shell) -> None:
     shell.run("tasks", "put", "reports", "bad", "good")
     script = '[ "$COTERIE_TASK" = good ]'
     code, _, err = run(*work_tasks(shell, "--count", "2", "--", "sh", "-c", script))
-    what = "task bad of reports failed at attempt 1; retried in 1s or later"
-    assert (code, err) == (0, f"{what}: the command ended with exit code 1\n")
+    what = "task bad of reports failed at attempt 1; retried in TIME or later"
+    assert (code, without_jitter(err)) == (0, f"{what}: the command ended with exit code 1\n")
     shown = shell.run("tasks", "task", "reports", "bad", "-o", "json")
     assert '"type": "CommandFailed"' in shown.out
 
@@ -244,3 +252,52 @@ def test_without_a_command_it_requests_tasks_once(shell: Shell) -> None:
     shell.run("tasks", "put", "reports", "one")
     shell.line("export COTERIE_SESSION=$(coterie sessions open -o name)")
     assert shell.line("coterie tasks work reports -o name").out == "one\n"
+
+
+# It needs time to end, and its exit code is 0.
+CLEANS_UP = "trap 'sleep 0.1; echo cleaned; exit' TERM; sleep 600 & echo begun; wait"
+
+
+@pytest.mark.parametrize("why", ["grace", "max-run-time", "revoked"])
+def test_a_command_gets_sigterm_first(shell: Shell, why: str) -> None:
+    """Its work is not done."""
+    shell.run("jobs", "put", "mail", "one")
+    shell.run("tasks", "put", "reports", "one")
+    limit = {"grace": ("--grace", "0"), "max-run-time": ("--max-run-time", "1s")}.get(why, ())
+    words = (work if limit else work_tasks)(shell, *limit, "--retry", "1h", "--kill-after", "1m")
+
+    async def stopped() -> None:
+        async with coterie(*words, "--", "sh", "-c", CLEANS_UP) as process:
+            assert await line_of(process) == "begun"
+            if why == "grace":
+                process.send_signal(signal.SIGTERM)
+            elif why == "revoked":
+                await asyncio.to_thread(shell.run, "tasks", "revoke", "reports")
+            assert await line_of(process) == "cleaned"
+            if why == "revoked":
+                assert await line_of(process) == "begun"
+            else:
+                if why != "grace":
+                    process.send_signal(signal.SIGTERM)
+                assert await process.wait() == 0
+                assert sorted(await asyncio.to_thread(counts, shell)) == ["0", "0", "0", "1"]
+
+    asyncio.run(stopped())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+def test_it_waits_for_a_cluster_that_is_down(kind: str) -> None:
+    """It says so at once, and again when its first request for work has failed."""
+    with serving() as endpoint:
+        pass
+
+    async def waiting() -> int:
+        async with coterie(kind, "work", "x", "--endpoints", endpoint, "--", "true") as process:
+            assert process.stderr is not None
+            assert b"waiting for the cluster" in await process.stderr.readline()
+            assert b"cannot reach the cluster, retrying" in await process.stderr.readline()
+            process.send_signal(signal.SIGTERM)
+            return await process.wait()
+
+    assert asyncio.run(waiting()) == 0

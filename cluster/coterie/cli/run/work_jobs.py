@@ -5,6 +5,7 @@ The client's worker and runner decide when a command starts, is retried, or has 
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
@@ -25,12 +26,13 @@ from coterie.cli.support.options import (
     child_environ,
     cluster_options,
     command_argument,
-    connect_timeout_option,
+    echo_err,
     exit_with,
     setting,
     stacked,
 )
 from coterie.client.rpc import operations
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
@@ -40,9 +42,13 @@ if TYPE_CHECKING:
     from coterie.client.workers.worker import Worker
 
 
+# When to report that the cluster cannot be reached at the start.
+REPORT_AFTER_MS = 2_000
+
 STOPPING_HELP = """
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
-on a second signal, they are killed, and other workers get their work.
+on a second signal, they are stopped, and other workers get their work. A command that has to stop gets
+SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work.
 """
 
 EPILOG = f"""
@@ -54,7 +60,7 @@ Examples:
 
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
 COTERIE_TUBE, COTERIE_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
-command and its process group are killed before another worker can get the job, even if coterie itself
+command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write.
 {STOPPING_HELP}
 Exit codes: see coterie --help
@@ -78,7 +84,7 @@ working_options = stacked(
         "--retry retry_ms",
         Duration(0, 3_600_000),
         "1s",
-        "Delay after a failure; doubled after each further failure.",
+        "Longest delay after a failure; doubled after each further failure.",
     ),
     setting(
         "--max-failures",
@@ -90,7 +96,7 @@ working_options = stacked(
         "--max-run-time",
         "run_ms",
         type=Duration(1),
-        help="Kill a command that takes longer; this counts as a failure.  [no limit]",
+        help="Stop a command that takes longer; this counts as a failure.  [no limit]",
     ),
     setting(
         "--grace grace_ms",
@@ -98,8 +104,16 @@ working_options = stacked(
         "25s",
         "How long commands may continue after SIGTERM or Ctrl-C.",
     ),
+    setting(
+        "--kill-after kill_ms", Duration(), "3s", "Time between SIGTERM and SIGKILL for a command."
+    ),
     click.option("--count", type=click.IntRange(1), help="Exit after this number of commands."),
-    connect_timeout_option,
+    click.option(
+        "--timeout",
+        "timeout_ms",
+        type=Duration(10, 3_600_000),
+        help="Exit if the cluster cannot be reached within this time at the start.  [wait for it]",
+    ),
     cluster_options,
 )
 
@@ -143,8 +157,9 @@ def work(
     max_failures: int,
     run_ms: int | None,
     grace_ms: int,
+    kill_ms: int,
     count: int | None,
-    timeout_ms: int,
+    timeout_ms: int | None,
     endpoints: tuple[str, ...],
 ) -> NoReturn:
     """Run commands until a signal or a limit, and exit.
@@ -165,9 +180,17 @@ def work(
     signals: list[None] = []
 
     async def run() -> None:
-        async with async_client(endpoints, timeout_ms) as client:
-            await client.call(operations.get_cluster())
-            commands = CommandRunner(command, child_environ(os.environ, endpoints), count)
+        async with async_client(endpoints) as client:
+            try:
+                await client.call(
+                    operations.get_cluster(), timeout_ms=timeout_ms or REPORT_AFTER_MS
+                )
+            except CoterieError as error:
+                if timeout_ms is not None:
+                    raise
+                hint = f"; {text}" if (text := exits.hint_for(error)) else ""
+                echo_err(f"{name}: waiting for the cluster: {error.detail}{hint}")
+            commands = CommandRunner(command, child_environ(os.environ, endpoints), count, kill_ms)
             worker = make_worker(
                 client,
                 commands,
@@ -199,12 +222,16 @@ class CommandRunner:
     Args:
         words: the command and its arguments.
         count: maximum number of runs; None: unlimited.
+        kill_ms: time between SIGTERM and SIGKILL if a run is cancelled.
 
     Attributes:
         on_last: called when the last of these runs starts.
     """
 
-    def __init__(self, words: Sequence[str], environ: dict[str, str], count: int | None):
+    def __init__(
+        self, words: Sequence[str], environ: dict[str, str], count: int | None, kill_ms: int
+    ):
+        self._kill_ms = kill_ms
         self._words = words
         self._environ = environ
         self._left = count
@@ -219,9 +246,20 @@ class CommandRunner:
             data: standard input of the command.
 
         Raises:
-            CommandFailed: the exit code was not 0.
+            CommandFailed: the exit code was not 0, or it was stopped because renewals have failed.
         """
+        import asyncio
+
+        from coterie.client.rpc.clock import now_ms
         from coterie.launcher import processes
+
+        kill_at_ms: int | None = None
+
+        def deadlines() -> processes.Deadlines:
+            lost_at_ms = held.lease.lost_at_ms if held.is_exclusive else 0
+            if kill_at_ms is None:
+                return held.lease.grace_at_ms, lost_at_ms
+            return 0, min(kill_at_ms, lost_at_ms)
 
         if self._left is not None:
             self._left -= 1
@@ -231,12 +269,28 @@ class CommandRunner:
             stdin.write(_input_of(data))
             stdin.seek(0)
             with processes.Guarded(stdin) as guarded:
-                returncode = await guarded.run(
-                    self._words,
-                    self._environ | dict(environ),
-                    deadlines=lambda: (held.lease.lost_at_ms,) * 2,
-                    log=logging.getLogger("coterie").warning,
+                running = asyncio.create_task(
+                    guarded.run(
+                        self._words,
+                        self._environ | dict(environ),
+                        deadlines=deadlines,
+                        log=logging.getLogger("coterie").warning,
+                    )
                 )
+                try:
+                    returncode = await asyncio.shield(running)
+                except processes.Stopped:
+                    raise CommandFailed(
+                        f"the command was stopped, because {held} was not renewed in time"
+                    ) from None
+                except asyncio.CancelledError:
+                    kill_at_ms = now_ms() + self._kill_ms
+                    guarded.update_deadlines()
+                    # The work stays held until the command has ended.
+                    while not running.done():
+                        with contextlib.suppress(asyncio.CancelledError, processes.Stopped):
+                            await asyncio.shield(running)
+                    raise
         if returncode != 0:
             raise CommandFailed(f"the command {processes.ending_of(returncode)}")
 

@@ -28,8 +28,8 @@ Examples:
 
 The command gets the task's data as standard input, and the environment variables COTERIE_TASK,
 COTERIE_POOL, COTERIE_TOKEN, COTERIE_ATTEMPT and, for scheduled tasks, COTERIE_SLOT_MS. The command and
-its process group are killed before another worker can get the task, even if coterie itself was killed.
-They are also killed by "coterie tasks revoke".
+its process group are stopped before another worker can get the task, even if coterie itself was killed.
+They are also stopped by "coterie tasks revoke".
 If the exit code is not 0, the task has failed, and is offered again later to any worker.
 {STOPPING_HELP}
 \b
