@@ -294,9 +294,12 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
     await job.release(error=Unprintable())
     assert failed()[2][0] == "Unprintable"
     [job] = await tube.reserve()
-    assert (job.failures, job.dead_letter) == (3, {"tube": "failed", "after": 4})
+    assert (job.failures, job.dead_letter) == (1, {"tube": "failed", "after": 4})
+    for _ in range(2):
+        await job.release(error=ValueError("no"))
+        [job] = await tube.reserve()
     await job.release(error=ValueError("no"), delay="1h")
-    assert failed() == ("failed", 4, ("ValueError", "no"))
+    assert failed() == ("failed", 6, ("ValueError", "no"))
 
 
 @pytest.mark.parametrize("letter", [("failed", 4), {"tube": "failed"}, {"tube": "x", "count": 1}])

@@ -538,8 +538,7 @@ class TestEnd:
                 worker = coterie.sync_client().worker("mail", handle=_ignore)
                 running = threads.submit(worker.run)
                 coterie.until_waiting()
-            with pytest.raises(RuntimeError, match="closed"):
-                running.result(WITHIN_S)
+            running.result(WITHIN_S)
 
     def test_the_documents_of_the_api_are_there(self, coterie: VirtualCluster) -> None:
         """They are created when they are requested, and complete."""

@@ -34,7 +34,7 @@ Handler: TypeAlias = Callable[[W], object]
 """A function of the program that is called with a job, a task or a leadership."""
 
 # The services whose `run` is in progress.
-_RUNNING: set[Service] = set()
+_RUNNING: list[Service] = []
 
 
 def checked(handler: Handler[W]) -> Handler[W]:
@@ -200,14 +200,14 @@ class Service:
             self._threads = Threads(f"coterie {self._name}")
             self._thread_deadline = loop.create_future()
             self._ended.clear()
-            _RUNNING.add(self)
+            _RUNNING.append(self)
             try:
                 try:
                     yield
                 finally:
                     await self._end_calls()
             finally:
-                _RUNNING.discard(self)
+                _RUNNING.remove(self)
                 self._has_stopped = self._stopping.is_set()
                 self._threads.close()
                 self._ended.set()
