@@ -25,7 +25,7 @@ from coterie.client.locks import Candidacy, Lock, Locks
 from coterie.client.rooms import Place, Room
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
-from coterie.client.rpc.payloads import Payload
+from coterie.client.rpc.payloads import Default, Payload
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.responses import (
     BatchResult,
@@ -434,10 +434,15 @@ class SyncSession(SessionMixin):
         data: Payload | None = None,
         *,
         on_state: OnState | None = None,
+        default: Default | None = None,
     ) -> SyncOffer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and keeps the claim.
+
+        Args:
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
@@ -446,7 +451,9 @@ class SyncSession(SessionMixin):
         """
         return SyncOffer(
             self._portal,
-            self._portal.run(self._inner.issue(resource, ticket, data, on_state=on_state)),
+            self._portal.run(
+                self._inner.issue(resource, ticket, data, on_state=on_state, default=default)
+            ),
         )
 
     def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
@@ -967,7 +974,7 @@ class SyncClient(ClientMixin):
                 When it raises an exception, `on_error` applies.
             concurrency: number of jobs at the same time.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: pause before the first retry. It doubles with every failure, up to an hour.
+            retry: longest pause before the first retry. It doubles with every failure, up to an hour.
             max_failures: bury a job without a dead letter after this many failures; None: never.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
@@ -1024,7 +1031,7 @@ class SyncClient(ClientMixin):
             concurrency: number of tasks at the same time.
             ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
             name: name of its session.
-            retry: pause before the first retry of a task. It doubles with every failure, up to 5 minutes.
+            retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, unless the task has its own limit;
                 None: never.
@@ -1716,18 +1723,22 @@ class SyncTube(TubeMixin):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        default: Default | None = None,
     ) -> JobPut:
         """Put a job.
 
         Args:
             body: text, bytes or a JSON value. Workers get the same value.
             priority: jobs with smaller numbers come first.
-            delay: time until the job is ready. Time without a leader does not count.
+            delay: time until the job is ready; a negative one is 0. Time without a leader does not
+                count.
             ttr: length of a reservation without renewals; by default, a minute.
             key: a unique key. The tube accepts no other job with this key while the job exists.
             dead_letter: where to move the job after too many failed attempts, such as
                 `{"tube": "failed", "after": 5}`.
             at: the time when the job is ready, instead of `delay`.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Raises:
             DuplicateKey: the tube has a job with this key.
@@ -1745,6 +1756,7 @@ class SyncTube(TubeMixin):
                 key=key,
                 dead_letter=dead_letter,
                 at=at,
+                default=default,
             )
         )
 
@@ -1966,16 +1978,19 @@ class SyncWorker(SyncAttemptService):
 
     _inner: Worker
 
-    def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that handlers have after a signal, before their jobs are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that handlers have after a signal or `client.close()`, before their jobs are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> def send(job):
@@ -1986,7 +2001,7 @@ class SyncWorker(SyncAttemptService):
             >>> worker.run()
             welcome
         """
-        self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
+        self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
 
 
 class SyncPool(Handle):
@@ -2011,6 +2026,7 @@ class SyncPool(Handle):
         replace: bool = False,
         cap: int | None = None,
         give_back: bool | None = None,
+        default: Default | None = None,
     ) -> TasksPut:
         """Add or update tasks.
 
@@ -2020,6 +2036,8 @@ class SyncPool(Handle):
             replace: remove all other tasks.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
+            default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
+                `default=str`. Readers get the converted value.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
@@ -2027,7 +2045,7 @@ class SyncPool(Handle):
             TasksPut(pool='reports', added=1, ...)
         """
         return self._portal.run(
-            self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back)
+            self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back, default=default)
         )
 
     def show(self) -> PoolView:
@@ -2129,16 +2147,19 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
 
     _inner: Runner
 
-    def run(self, *, signals: bool = True, grace: Length = GRACE) -> None:
+    def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself. A second signal
-                ends the grace time.
-            grace: time that functions have after a signal, before their tasks are released.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task. A second signal ends the grace time.
+            grace: time that functions have after a signal or `client.close()`, before their tasks are
+                released.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
+                was stopped.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
@@ -2150,7 +2171,11 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
             >>> runner.run()
             orders
         """
-        self._serve(self._inner.run(signals=False, grace=grace), signals, grace)
+        self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
+
+    _SUSPECT_WAIT_S = 10.0
+
+    _SUSPECT_ALONE_S = 60.0
 
     _task_class = SyncTask
 
@@ -2178,7 +2203,7 @@ class SyncElection(SyncService):
         return self._portal.run(self._inner.leader())
 
     def run(
-        self, lead: Handler[SyncCandidacy], *, signals: bool = True, grace: Length = GRACE
+        self, lead: Handler[SyncCandidacy], *, signals: bool | None = None, grace: Length = GRACE
     ) -> None:
         """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
 
@@ -2189,11 +2214,13 @@ class SyncElection(SyncService):
             lead: a function that is called with the leadership. When the leader is deposed or should
                 stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
                 is cancelled.
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself.
-            grace: time that a function in a thread has after a signal.
+            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
+                if this is the main program, not a background task.
+            grace: time that a function in a thread has after a signal or `client.close()`.
 
         Raises:
             Refused: the cluster has refused a request for good.
+            RuntimeError: an earlier `run` was stopped.
 
         Examples:
             >>> def lead(leadership):
@@ -2202,7 +2229,7 @@ class SyncElection(SyncService):
             leading scheduler
         """
         self._serve(
-            self._inner.run(
+            lambda: self._inner.run(
                 in_thread(SyncCandidacy, self._portal, lead), signals=False, grace=grace
             ),
             signals,
