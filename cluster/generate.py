@@ -200,7 +200,7 @@ class SyncClient:
 
     def _sync(self, kind: str) -> str:
         """Return the type in the sync client for one in the asyncio client."""
-        kind = re.sub(r"^AsyncGenerator\[(\w+), None\]", r"Generator[\1, None, None]", kind)
+        kind = re.sub(r"^AsyncGenerator\[(.+), None\]", r"Generator[\1, None, None]", kind)
         return re.sub(
             r"\w+", lambda name: self._write(name[0]) if self._is_handle(name[0]) else name[0], kind
         )

@@ -49,7 +49,7 @@ class AsyncAdapter:
         found = getattr(self._wrapped, name)
         if not callable(found):
             return wrapped(found)
-        if name == "watch":
+        if name in {"watch", "observe"}:
             return lambda *args, **kwargs: each(found, *args, **kwargs)
         if name in MAKERS:
             return lambda *args, **kwargs: wrapped(found(*args, **kwargs))
@@ -78,9 +78,9 @@ def wrapped(found: Any) -> Any:
 
 async def each(watch: Callable[..., Any], *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
     """Yield the items of a generator, each from a thread."""
-    items = watch(*args, **kwargs)
+    items, end = watch(*args, **kwargs), object()
     try:
-        while (item := await asyncio.to_thread(next, items, None)) is not None:
+        while (item := await asyncio.to_thread(next, items, end)) is not end:
             yield item
     finally:
         await asyncio.to_thread(items.close)

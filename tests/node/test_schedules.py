@@ -16,10 +16,10 @@ from coterie.node.schedules import (
     MISSED_COUNTED_MAX,
     NextSlot,
     answer,
-    check,
     default_catchup_ms,
     following,
     jitter,
+    parse_cron,
 )
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
@@ -118,10 +118,10 @@ class TestCatchup:
 class TestCron:
     @pytest.mark.parametrize("alias", ALIASES)
     def test_names_of_common_crons_are_crons(self, alias: str) -> None:
-        """Each has a slot at midnight of some day."""
-        check(cron(ALIASES[alias]))
+        """An unknown one lists the others."""
+        assert parse_cron(alias).cron == ALIASES[alias]
         with pytest.raises(ValueError, match="cron: .* is unknown; use one of @yearly"):
-            check(cron(alias))
+            parse_cron(f"{alias}s")
 
     def test_slots_are_by_the_clock_of_the_zone(self) -> None:
         """Half past eight in Berlin is half past seven in UTC, in winter."""
@@ -196,7 +196,7 @@ class TestCheck:
     def test_refuses_a_cron_without_sense(self, text: str) -> None:
         """The message contains the expression and an example."""
         with pytest.raises(ValueError, match="cron: .* is not a valid cron expression"):
-            check(cron(text))
+            parse_cron(text)
         with pytest.raises(ValueError, match="cron"):
             following(cron(text), 0, 0)
 
@@ -204,18 +204,14 @@ class TestCheck:
     def test_refuses_an_unknown_zone(self, zone: str) -> None:
         """A path is not a time zone either."""
         with pytest.raises(ValueError, match="timezone: .* is not a known time zone"):
-            check(cron("* * * * *", zone))
+            parse_cron("* * * * *", zone)
 
     @pytest.mark.parametrize(
         "text", ["0 12 * JAN,jul SUN", "0 0 L * *", "0 0 LW * *", "0 0 * * 5L"]
     )
     def test_takes_names_and_last_days(self, text: str) -> None:
         """Supported by cronsim in addition to numbers."""
-        check(cron(text, BERLIN))
-
-    def test_takes_any_interval(self) -> None:
-        """The gateway limits it."""
-        check(every(1))
+        parse_cron(text, BERLIN)
 
 
 class TestAnswer:

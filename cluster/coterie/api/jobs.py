@@ -62,6 +62,7 @@ HoldMs = Annotated[int, Meta(ge=1, le=limits.JOB_LENGTH_MS_MAX)]
 JobId = Annotated[int, Meta(ge=1, le=2**62, description="id of the job")]
 JobKey = Annotated[str, Meta(min_length=1, max_length=limits.JOB_KEY_LENGTH_MAX)]
 JobBody = Annotated[bytes, Meta(max_length=limits.JOB_BODY_BYTES_MAX)]
+WorkerName = Annotated[Name, Meta(description="name of the worker, shown with its reserved jobs")]
 TubeNames = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=limits.TUBES_PER_RESERVE_MAX)]
 TubeList = Annotated[tuple[Name, ...], Meta(max_length=limits.TUBES_PER_KEEP_MAX)]
 JobState: TypeAlias = Literal["ready", "delayed", "reserved", "buried"]
@@ -140,19 +141,21 @@ class ReserveJobs(Command, frozen=True, tag=81):
     """
 
     internal: ClassVar[tuple[str, ...]] = ("hold_ms",)
+    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
 
     tubes: TubeNames
     session: SessionId | None = None
     limit: JobLimit = 1
     wait_ms: LengthMs = 0
     hold_ms: HoldMs | None = None
+    worker: WorkerName | None = None
 
     @property
     def work(self) -> int:
         return self.limit
 
     def texts_inside(self) -> Iterable[str]:
-        return self.tubes
+        return self.tubes if self.worker is None else (*self.tubes, self.worker)
 
 
 class ReserveJob(Command, frozen=True, tag=82):
@@ -326,6 +329,7 @@ class ReserveJobsBody(Body, frozen=True, kw_only=True):
     session: SessionId | None = None
     limit: JobLimit = 1
     wait: Wait | None = None
+    worker: WorkerName | None = None
 
 
 class ReserveFromTubesBody(ReserveJobsBody, frozen=True, kw_only=True):
@@ -597,8 +601,8 @@ class JobView(msgspec.Struct, frozen=True):
 
     `time_left_ms`: until a delayed job is ready or a reservation ends, else 0. `attempts` counts the
     reservations, `failures` those that failed, the last one with `last_error`. `came_from`: tube
-    before the job was moved to its dead letter tube. `token`, `session` and `reserved_for_ms` are
-    those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in
+    before the job was moved to its dead letter tube. `token`, `session`, `worker` and `reserved_for_ms`
+    are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in
     milliseconds since 1970.
     """
 
@@ -632,6 +636,7 @@ class JobView(msgspec.Struct, frozen=True):
     due_in_ms: int | None
     # Position among the jobs of the tube in this state; the next page starts after it.
     entry: int
+    worker: str | None = None
 
 
 class FirstJob(msgspec.Struct, frozen=True):

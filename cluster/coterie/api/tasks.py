@@ -5,6 +5,7 @@ Commands and outcomes have the numbers 120 to 149.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -73,7 +74,7 @@ class Schedule(NamedTuple):
         start_ms: first slot of an interval; 0: multiples of `every_ms` since 1970.
         cron: five fields, or six with seconds first; empty for an interval.
         timezone: of the cron expression, such as "Europe/Berlin".
-        catchup_ms: a slot that is later than this is missed.
+        catchup_ms: a slot that is later than this is missed; 0: each slot has its own window.
         jitter_ms: a slot is due up to this much later.
     """
 
@@ -261,7 +262,10 @@ class SetSlot(Command, frozen=True, tag=129):
         jitter_ms: how much later than `slot_ms` the task is due.
         missed: number of slots before this one that are too late to run.
         wall_ms: the leader's clock.
+        catchup_ms: catch-up window of this slot, if the schedule has none.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"catchup_ms": 2}
 
     pool: Name
     task: Name
@@ -270,6 +274,7 @@ class SetSlot(Command, frozen=True, tag=129):
     jitter_ms: LengthMs = 0
     missed: Count = 0
     wall_ms: WallMs = 0
+    catchup_ms: LengthMs = 0
 
 
 class SlotRequest(NamedTuple):
@@ -302,12 +307,12 @@ class TaskSchedule(Body, frozen=True):
     """When a task runs: at an interval (`every`), or by `cron` in a `timezone`.
 
     The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or
-    six with seconds first. `overlap`: if a run is still in progress, the next one is skipped, waits
+    six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped, waits
     for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much
     later.
 
     A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
-    The default is the time between two slots, at least a minute and at most a day.
+    The default is the time to the next slot, at least a minute and at most a day.
     """
 
     every: Duration | None = None
@@ -620,7 +625,10 @@ class RunView(msgspec.Struct, frozen=True):
 
 
 class ScheduleView(msgspec.Struct, frozen=True):
-    """A schedule, with durations in milliseconds."""
+    """A schedule, with durations in milliseconds.
+
+    The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
+    """
 
     every_ms: Ms | None
     start_ms: int | None

@@ -147,7 +147,7 @@ class Client(BaseClient):
 
         Args:
             ttl: the cluster ends the session this long after its last renewal.
-            name: name of the session; other clients see it.
+            name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
@@ -317,6 +317,7 @@ class Client(BaseClient):
         group: str,
         *,
         name: str | None = None,
+        value: str | None = None,
         ttl: Length = "10s",
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
@@ -326,6 +327,7 @@ class Client(BaseClient):
         Args:
             group: name of the group.
             name: name of this candidate's session, shown to those who read the leader.
+            value: text of at most 200 bytes that this candidate publishes as the leader, such as its address.
             ttl: if the leader dies, there is no leader for this time.
             on_elected: called with the fencing token when this candidate becomes the leader.
             on_deposed: called with the fencing token when its leadership ends, for any reason.
@@ -341,6 +343,7 @@ class Client(BaseClient):
             self._new_lease,
             group,
             name=name,
+            value=value,
             ttl=ttl,
             on_elected=on_elected,
             on_deposed=on_deposed,

@@ -25,10 +25,11 @@ from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
-from coterie.client.refusals import GrantEnded, Withdrawn
+from coterie.client.refusals import BadRequest, GrantEnded, UpgradeNotFinished, Withdrawn
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.payloads import Default, Payload, failure_of, payload_in, payload_of
+from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
 from coterie.client.rpc.retry import ClientClosed
@@ -51,6 +52,10 @@ def _checked(letter: DeadLetter) -> DeadLetter:
             f'dead_letter: {letter!r}; expected a dict such as {{"tube": "failed", "after": 5}}'
         )
     return letter
+
+
+# After a cluster has refused the name of a worker, the client tries again after this time.
+UNNAMED_MS = 60_000
 
 
 class Tube(BaseObject):
@@ -405,8 +410,10 @@ async def reserve(
     on_state: OnState | None = None,
 ) -> list[Job]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`."""
+    began_ms, wait_ms = connection.clock(), wait_ms_of(wait)
+    worker = process_name() if began_ms >= connection.unnamed_until_ms else None
     request = operations.reserve_from_tubes(
-        tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait)
+        tubes=list(tubes), limit=limit, wait_ms=wait_ms, worker=worker
     )
     try:
         response = await connection.long_poll(
@@ -415,6 +422,13 @@ async def reserve(
         )
     except (Withdrawn, GrantEnded):
         return []
+    except (BadRequest, UpgradeNotFinished) as error:
+        if worker is None or error.reason.get("field", "worker") != "worker":
+            raise
+        # The name needs feature level 2.
+        connection.unnamed_until_ms = connection.clock() + UNNAMED_MS
+        left_ms = max(0, began_ms + wait_ms - connection.clock())
+        return await reserve(connection, tubes, wait=f"{left_ms}ms", limit=limit, on_state=on_state)
     reserved = request.decode(response).jobs
     try:
         jobs = [

@@ -209,8 +209,10 @@ class Candidacy(Lock):
 
     kind: ClassVar[str] = "leadership"
 
-    def __init__(self, session: SessionLease, group: str, *, wait: Length = "1h"):
-        super().__init__(session, ELECTION + group, wait=wait)
+    def __init__(
+        self, session: SessionLease, group: str, *, wait: Length = "1h", value: str | None = None
+    ):
+        super().__init__(session, ELECTION + group, wait=wait, note=value)
         self.group = group
 
     async def resign(self) -> None:

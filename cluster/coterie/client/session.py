@@ -300,15 +300,18 @@ class Session:
         value = None if data is None else payload_of(data, default)
         return await issue(self._lease, resource, ticket, value, on_state)
 
-    def candidate(self, group: str, *, wait: Length = "1h") -> Candidacy:
+    def candidate(self, group: str, *, wait: Length = "1h", value: str | None = None) -> Candidacy:
         """Return a candidate for the leadership of a group; `async with` waits until it is elected.
+
+        Args:
+            value: text of at most 200 bytes that it publishes as the leader, such as its address.
 
         Examples:
             >>> async with session.candidate("scheduler") as leadership:
             ...     print("leading", leadership.group)
             leading scheduler
         """
-        return Candidacy(self._lease, group, wait=wait)
+        return Candidacy(self._lease, group, wait=wait, value=value)
 
     async def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.

@@ -47,6 +47,9 @@ ABANDONED_STATUS: Final = 499
 _ANONYMOUS_PATH_MAX: Final = 100
 """Length of a path in the audit log if the client has no valid token."""
 
+_HOLDER_MEMBERS: Final = {"job_reserved": "session", "not_issuer": "issuer"}
+"""The member of a refusal with the session that is in the way, unless it is `holder`."""
+
 
 class Exchange(ABC):
     """One request in progress. Its methods are in the order of its steps.
@@ -163,7 +166,8 @@ class Exchange(ABC):
             self._principal = context.principals.find(access, authorization, self.connection.names)
             self._on_identified()
         value = route.body_reader.read(body, content_type)
-        return ParsedRequest(names, value, query, authorization, self._principal)
+        level = context.node.machine.level
+        return ParsedRequest(names, value, query, authorization, self._principal, level)
 
     def _on_identified(self) -> None:  # noqa: B027 - optional
         """Note that the request has a valid token."""
@@ -276,10 +280,23 @@ class Exchange(ABC):
             response = replies.from_outcome(outcome)
         except Problem as problem:
             # A refusal by the state machine is a normal outcome, and is not logged.
+            self._name_holder(problem)
             return problem.response(self._is_cbor)
         route = self._route
         assert isinstance(route, Write)
         return response if route.issue is None else route.issue(response, self._context.passes)
+
+    def _name_holder(self, problem: Problem) -> None:
+        """Add the name of the holder's session to the message, if the client may read sessions.
+
+        The outcome cannot contain it, because it is the same for all clients.
+        """
+        holder = problem.reason.get(_HOLDER_MEMBERS.get(problem.code, "holder"))
+        if isinstance(holder, str) and self._principal.may("read", "sessions", ""):
+            session = self._context.node.machine.sessions.owner(holder)
+            if session is not None and session.name:
+                text = f"session {holder}"
+                problem.detail = problem.detail.replace(text, f"{text} ({session.name})", 1)
 
     def _refusal(self, error: Exception) -> Response:
         """Return the response that reports an error; log errors of the server."""

@@ -12,7 +12,8 @@ a task with `*` in these fields runs by elapsed time. Intervals have no time zon
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from itertools import islice
@@ -21,8 +22,8 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-from coterie.api.limits import WALL_MS_MAX
-from coterie.api.tasks import Schedule, SetSlot, SlotRequest
+from coterie.api.limits import CRON_TEXT_MAX, WALL_MS_MAX
+from coterie.api.tasks import SKIP, Schedule, SetSlot, SlotRequest
 
 ALIASES: Final = {
     "@yearly": "0 0 1 1 *",
@@ -45,6 +46,41 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MS: Final = timedelta(milliseconds=1)
 
 
+class _CronField(NamedTuple):
+    name: str
+    first: int
+    last: int
+    expected: str
+    names: Sequence[str] = ()
+
+
+_MONTHS: Final = [
+    "JAN",
+    "FEB",
+    "MAR",
+    "APR",
+    "MAY",
+    "JUN",
+    "JUL",
+    "AUG",
+    "SEP",
+    "OCT",
+    "NOV",
+    "DEC",
+]
+_FIELDS: Final = (
+    _CronField("second", 0, 59, "0-59"),
+    _CronField("minute", 0, 59, "0-59"),
+    _CronField("hour", 0, 23, "0-23"),
+    _CronField("day of month", 1, 31, "1-31, L or LW"),
+    _CronField("month", 1, 12, "1-12 or JAN-DEC", _MONTHS),
+    _CronField(
+        "day of week", 0, 6, "0-7 or SUN-SAT", ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"]
+    ),
+)
+_RANGE: Final = re.compile(r"(\w+)-(\w+)(?:/(0*[1-9][0-9]*))?", re.ASCII)
+
+
 class NextSlot(NamedTuple):
     """The next slot, in ms since 1970, or None. `missed`: number of slots that are too late to run."""
 
@@ -52,32 +88,87 @@ class NextSlot(NamedTuple):
     missed: int
 
 
-def check(schedule: Schedule) -> None:
-    """Check the cron expression and the time zone of a schedule.
+def parse_cron(text: str, timezone: str | None = None) -> Schedule:
+    """Return the schedule of a cron expression, in a form that leaders of all versions can compute.
+
+    Aliases, `?`, ranges that wrap and the prefix `CRON_TZ=` are replaced.
 
     Raises:
-        ValueError: one is invalid; the message begins with its name.
+        ValueError: the expression or the time zone is invalid; the message begins with its name.
     """
-    if schedule.every_ms:
-        return
-    _zone(schedule.timezone)
-    if schedule.cron.startswith("@"):
-        raise ValueError(f'cron: "{schedule.cron}" is unknown; use one of {", ".join(ALIASES)}')
+    parts = text.split()
+    if parts and parts[0].startswith(("CRON_TZ=", "TZ=")):
+        named = parts.pop(0).partition("=")[2]
+        if timezone not in {None, named}:
+            raise ValueError(
+                f'timezone: "{timezone}" differs from "{named}" in the cron expression'
+            )
+        timezone = named
+    timezone = "UTC" if timezone is None else timezone
+    _zone(timezone)
+    if parts and parts[0].startswith("@"):
+        if (alias := " ".join(parts)) not in ALIASES:
+            raise ValueError(f'cron: "{alias}" is unknown; use one of {", ".join(ALIASES)}')
+        parts = ALIASES[alias].split()
     try:
-        CronSim(schedule.cron, _EPOCH)
-    except CronSimError as error:
+        return Schedule(0, 0, _plain_cron(parts), timezone, SKIP, 0, 0)
+    except ValueError as error:
+        raise ValueError(f'cron: "{text}" is not a valid cron expression: {error}') from None
+
+
+def _plain_cron(parts: list[str]) -> str:
+    if len(parts) not in {5, 6}:
         raise ValueError(
-            f'cron: "{schedule.cron}" is not a valid cron expression ({error}); expected minute, '
-            'hour, day of month, month and day of week, such as "*/5 8-18 * * MON-FRI"'
-        ) from None
+            f"it has {len(parts)} fields; expected minute, hour, day of month, month and day of "
+            'week, such as "*/5 8-18 * * MON-FRI"'
+        )
+    cron = " ".join(
+        ",".join(_plain_term(term, field) for term in part.split(","))
+        for part, field in zip(parts, _FIELDS[-len(parts) :], strict=True)
+    )
+    if not _is_valid(cron):
+        raise ValueError(f'day of month "{parts[-3]}" does not exist in month "{parts[-2]}"')
+    if len(cron) > CRON_TEXT_MAX:
+        raise ValueError(f"it has more than {CRON_TEXT_MAX} characters with its ranges expanded")
+    return cron
+
+
+def _plain_term(term: str, field: _CronField) -> str:
+    """Return one item of a list without `?` and without a range that wraps."""
+
+    def is_valid(text: str) -> bool:
+        return _is_valid(" ".join(text if each is field else "*" for each in _FIELDS))
+
+    def number(text: str) -> int:
+        return int(text) if text.isdecimal() else field.first + field.names.index(text)
+
+    plain = term.replace("?", "*")
+    if is_valid(plain):
+        return plain
+    found = _RANGE.fullmatch(plain.upper())
+    if not found or not all(is_valid(f"{end}-{end}") for end in found.group(1, 2)):
+        raise ValueError(f'invalid {field.name} "{term}"; expected {field.expected}')
+    values = [*range(number(found[1]), field.last + 1), *range(field.first, number(found[2]) + 1)]
+    return ",".join(map(str, values[:: int(found[3] or 1)]))
+
+
+def _is_valid(cron: str) -> bool:
+    try:
+        CronSim(cron, _EPOCH)
+    except (CronSimError, AssertionError):  # cronsim has an assertion that "1#2/3" violates.
+        return False
+    return True
 
 
 def default_catchup_ms(schedule: Schedule) -> int:
-    """Return the default catch-up window: the time between two slots, at most a day.
+    """Return the time between the first two slots as a catch-up window: at most a day.
 
     After an outage, a nightly run is therefore caught up, but a run of every minute is not.
     """
-    gap_ms = schedule.every_ms or _gap_ms(schedule.cron, schedule.timezone)
+    return _window_ms(schedule.every_ms or _gap_ms(schedule.cron, schedule.timezone))
+
+
+def _window_ms(gap_ms: int) -> int:
     return min(max(gap_ms, CATCHUP_MS_LEAST), CATCHUP_MS_MOST)
 
 
@@ -113,9 +204,24 @@ def answer(wanted: SlotRequest, wall_ms: int) -> SetSlot:
     """
     slot_ms, missed = following(wanted.schedule, wanted.after_ms, wall_ms)
     jitter_ms = 0 if slot_ms is None else jitter(wanted, slot_ms)
+    window_ms = 0 if slot_ms is None else _own_window_ms(wanted.schedule, slot_ms)
     return SetSlot(
-        wanted.pool, wanted.task, wanted.revision, slot_ms, jitter_ms, missed, max(0, wall_ms)
+        wanted.pool,
+        wanted.task,
+        wanted.revision,
+        slot_ms,
+        jitter_ms,
+        missed,
+        max(0, wall_ms),
+        window_ms,
     )
+
+
+def _own_window_ms(schedule: Schedule, slot_ms: int) -> int:
+    """Return the catch-up window of a slot if the schedule has none: the time to the next slot."""
+    if schedule.catchup_ms or schedule.every_ms:
+        return 0
+    return _window_ms(next(_cron(schedule, slot_ms), slot_ms + CATCHUP_MS_MOST) - slot_ms)
 
 
 def jitter(wanted: SlotRequest, slot_ms: int) -> int:
@@ -137,14 +243,28 @@ def _of_interval(schedule: Schedule, after_ms: int, oldest_ms: int) -> NextSlot:
 
 
 def _of_cron(schedule: Schedule, after_ms: int, oldest_ms: int) -> NextSlot:
-    missed = 0
-    for slot_ms in _cron(schedule, after_ms):
-        if slot_ms >= oldest_ms:
-            return NextSlot(slot_ms, missed)
+    missed, slots = 0, _cron(schedule, after_ms)
+    while (slot_ms := next(slots, None)) is not None:
+        if slot_ms + _own_window_ms(schedule, slot_ms) >= oldest_ms:
+            break
         missed += 1
         if missed == MISSED_COUNTED_MAX:
-            return NextSlot(next(_cron(schedule, oldest_ms - 1), None), missed)
-    return NextSlot(None, missed)
+            slots = _cron(schedule, max(slot_ms, _search_start_ms(schedule, oldest_ms)))
+    return NextSlot(slot_ms, min(missed, MISSED_COUNTED_MAX))
+
+
+def _search_start_ms(schedule: Schedule, oldest_ms: int) -> int:
+    """Return a time shortly before the first slot that is not too late to run."""
+    if schedule.catchup_ms:
+        return oldest_ms - 1
+    # The last slot before `oldest_ms` may still be in its own window.
+    back_ms = CATCHUP_MS_LEAST
+    while (
+        back_ms < CATCHUP_MS_MOST
+        and next(_cron(schedule, oldest_ms - back_ms), oldest_ms) >= oldest_ms
+    ):
+        back_ms *= 2
+    return oldest_ms - back_ms - 1
 
 
 def _cron(schedule: Schedule, after_ms: int) -> Iterator[int]:

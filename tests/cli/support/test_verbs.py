@@ -117,7 +117,9 @@ class TestForms:
     def test_a_pipe_gets_tab_separated_fields(self, shell: Shell) -> None:
         """Without headings, unless `-o table` is given."""
         shell.line("coterie locks acquire orders")
-        name, mode, holders, queue, token = shell.line("coterie locks list").out.strip().split("\t")
+        name, mode, holders, queue, token, _ = (
+            shell.line("coterie locks list").out.strip().split("\t")
+        )
         assert (name, mode, holders, queue) == ("orders", "exclusive", "1", "0")
         assert token.isdecimal()
         shown = shell.line("coterie locks list -o table").out.splitlines()

@@ -29,6 +29,7 @@ from coterie.cli.support.options import (
     timeout_option,
     tls_context,
 )
+from coterie.cli.support.progress import progress_bar
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
@@ -229,9 +230,12 @@ def _download(
         for url in endpoints:
             reader = BackupReader(url)
             try:
-                for piece in _pieces(url):
-                    reader.feed(piece)
-                    file.write(piece)
+                # The node sends the backup while it makes it, so the size is unknown.
+                with progress_bar("backup (bytes)") as progress:
+                    for piece in _pieces(url):
+                        reader.feed(piece)
+                        file.write(piece)
+                        progress(reader.size, None)
                 return reader.finish(), reader.size
             except (BackupInvalid, _DownloadFailed) as error:
                 failures.append(str(error))

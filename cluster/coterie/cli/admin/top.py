@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import signal
 import sys
-from collections.abc import Mapping
+import termios
+import tty
+from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -84,11 +89,41 @@ class Sample:
 @output_option
 @cluster_options
 def command(interval_ms: int, count: int | None, output: str, endpoints: tuple[str, ...]) -> None:
-    """Show live figures of the cluster until Ctrl-C: leader, throughput, and queues.
+    """Show live figures of the cluster until q or Ctrl-C: leader, throughput, and queues.
 
     In a terminal, the view is updated in place. In a pipe, the views are printed one after another.
     """
-    exit_with(asyncio.run(_run(endpoints, interval_ms / 1_000, count, output)))
+    updates = _run(endpoints, interval_ms / 1_000, count, output)
+    exit_with(asyncio.run(_until_quit(updates) if count != 1 and _has_keyboard() else updates))
+
+
+def _has_keyboard() -> bool:
+    # A process in the background is stopped if it uses the keyboard. In a pipe, a pager may need it.
+    with suppress(OSError):
+        return sys.stdout.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    return False
+
+
+async def _until_quit(updates: Awaitable[int]) -> int:
+    """Run the updates until the user presses q, and return the exit code."""
+    loop, keyboard = asyncio.get_running_loop(), sys.stdin.fileno()
+    running = asyncio.ensure_future(updates)
+
+    def on_key() -> None:
+        if os.read(keyboard, 1) in {b"q", b"Q", b""}:
+            running.cancel()
+
+    settings = termios.tcgetattr(keyboard)
+    try:
+        # SIGTERM must also restore the terminal.
+        loop.add_signal_handler(signal.SIGTERM, running.cancel)
+        tty.setcbreak(keyboard)
+        loop.add_reader(keyboard, on_key)
+        await asyncio.wait({running})
+        return exits.DONE if running.cancelled() else running.result()
+    finally:
+        loop.remove_reader(keyboard)
+        termios.tcsetattr(keyboard, termios.TCSADRAIN, settings)
 
 
 async def _run(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -19,6 +18,7 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
+from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.rendering import table
 from coterie.config.values import parse_address
 from coterie.errors import CoterieError
@@ -207,8 +207,9 @@ def _run(
 
     async def run() -> tuple[ImportCounts, list[str]]:
         async with async_client(endpoints) as client:
-            importer = Importer(client, _progress, is_dry=dry_run)
-            return importer.counts, await write(importer)
+            with progress_bar("import") as progress:
+                importer = Importer(client, progress, is_dry=dry_run)
+                return importer.counts, await write(importer)
 
     why: str | None = None
     try:
@@ -221,11 +222,6 @@ def _run(
         exit_with(2, f"coterie import: {why}; repeat the import, nothing is added twice")
     _print(counts, notes, dry_run)
     exit_with(1 if counts.failed else 0)
-
-
-def _progress(done: int, expected: int) -> None:
-    if sys.stderr.isatty() and (done % 100 == 0 or done == expected):
-        click.echo(f"\r{done} of {expected}", nl=done == expected, err=True)
 
 
 def _print(counts: ImportCounts, notes: list[str], dry_run: bool) -> None:

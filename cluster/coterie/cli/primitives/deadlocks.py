@@ -14,7 +14,7 @@ _COLUMNS = ("session", "want", "blocked_by")
 def render(response: dict[str, Any]) -> str:
     """Return each cycle with its advice."""
     parts = [
-        f"{rows(deadlock['circle'], _COLUMNS, 'table')}\n{deadlock['advice']}"
+        f"{rows(deadlock['circle'], (*_COLUMNS, 'session_name'), 'table')}\n{deadlock['advice']}"
         for deadlock in response["deadlocks"]
     ] or ["no deadlocks found"]
     if response["deadlocks"]:

@@ -10,6 +10,7 @@ from coterie.cli.support.verbs import SESSIONS, CliParameter, Verb, command_alon
 from coterie.client.rpc import operations
 
 _COLUMNS = ("session", "token", "position", "since_ms_ago", "session_expires_in_ms")
+_OPTIONAL = ("session_name", "note")
 
 
 def render(response: dict[str, Any]) -> str:
@@ -21,8 +22,8 @@ def render(response: dict[str, Any]) -> str:
         lines = [styled(f"{want['want']}: {_state(want)}", bold=True), f"  {want['advice']}"]
         for group in ("holders", "ahead"):
             if want[group]:
-                has_notes = any("note" in each for each in want[group])
-                columns = (*_COLUMNS, "note") if has_notes else _COLUMNS
+                more = [name for name in _OPTIONAL if any(name in each for each in want[group])]
+                columns = (*_COLUMNS, *more)
                 head = ["", *map(heading_of, columns)]
                 rows = [
                     [group, *(cell_of(name, each.get(name)) for name in columns)]

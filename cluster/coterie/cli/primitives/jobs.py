@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from coterie.api.jobs import OPERATIONS, STATES
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
+from coterie.cli.support.progress import progress_bar
+from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import (
     SESSION_IF_ANY,
     CliParameter,
@@ -71,6 +73,14 @@ def with_error(values: dict[str, Any]) -> dict[str, Any]:
     return values if error is None else values | {"error": {"type": "Error", "message": error}}
 
 
+def with_workers(response: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the jobs; a worker without a name is shown by its session."""
+    return [
+        job | {"worker": job.get("worker") or name_or_id(job, "session")}
+        for job in response["jobs"]
+    ]
+
+
 def purge(client: BlockingClient, request: Request) -> dict[str, Any]:
     """Delete all jobs that exist now, with as many requests as necessary."""
 
@@ -80,9 +90,12 @@ def purge(client: BlockingClient, request: Request) -> dict[str, Any]:
     response = some()
     purged, there = response["purged"], response["purged"] + response["left"]
     # Jobs that are put meanwhile may stay.
-    while response["left"] and purged < there:
-        response = some()
-        purged += response["purged"]
+    with progress_bar("purge") as progress:
+        while response["left"] and purged < there:
+            progress(purged, there)
+            response = some()
+            purged += response["purged"]
+            progress(min(purged, there), there)
     return {"tube": response["tube"], "purged": purged}
 
 
@@ -230,6 +243,7 @@ GROUP = PrimitiveCommand(
                 ),
             ),
             items="jobs",
+            view=with_workers,
             id_field="job",
             columns=(
                 "job",
@@ -240,6 +254,7 @@ GROUP = PrimitiveCommand(
                 "failures",
                 "last_error.type",
                 "body",
+                "worker",
             ),
             examples=("coterie jobs list mail --state ready --limit 20",),
         ),

@@ -10,6 +10,7 @@ from coterie.api.locks import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
+from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import (
     LOCK_TOKEN,
     OPEN_SESSION,
@@ -41,6 +42,14 @@ def released(body: dict[str, Any]) -> dict[str, Any]:
     """Return the body of a release, from pairs `NAME=TOKEN`."""
     pairs = token_pairs(body.pop("names"), "NAME=TOKEN")
     return {**body, "locks": [{"name": name, "token": token} for name, token in pairs]}
+
+
+def with_holders(response: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return each lock with its oldest holder."""
+    return [
+        lock | {"held_by": name_or_id(lock["holders"][0], "session") if lock["holders"] else None}
+        for lock in response["locks"]
+    ]
 
 
 GROUP = PrimitiveCommand(
@@ -95,8 +104,9 @@ GROUP = PrimitiveCommand(
                 ),
             ),
             items="locks",
+            view=with_holders,
             id_field="name",
-            columns=("name", "mode", "holders#", "queue_length", "current_token"),
+            columns=("name", "mode", "holders#", "queue_length", "current_token", "held_by"),
             examples=(
                 "coterie locks list --prefix ord -o json",
                 "coterie locks list --order queue --search orders",

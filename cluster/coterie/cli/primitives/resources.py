@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from coterie.api.tickets import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
+from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import (
     JSON_DATA,
     OPEN_SESSION,
@@ -21,6 +23,23 @@ from coterie.client.rpc import operations
 
 RESOURCES = NameSource(operations.list_resources.path, "resources")
 _TICKET = CliParameter(name="ticket", is_required=True)
+
+
+def brief_resource(resource: dict[str, Any]) -> dict[str, Any]:
+    """Return a resource with the main fields of its tickets."""
+    tickets = [
+        {
+            "ticket": ticket["ticket"],
+            "data": ticket["data"],
+            "issuer": name_or_id(ticket, "issuer"),
+            "claimant": name_or_id(ticket, "claimant"),
+            "claim_token": ticket["claim_token"],
+            "held_for_ms": ticket["held_for_ms"],
+        }
+        for ticket in resource["tickets"]
+    ]
+    return resource | {"tickets": tickets}
+
 
 GROUP = PrimitiveCommand(
     name="resources",
@@ -66,6 +85,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="show",
             operation=operations.get_resource,
+            brief=brief_resource,
             id_field="name",
             examples=("coterie resources show gpus",),
         ),

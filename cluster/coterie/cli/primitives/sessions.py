@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from typing import Any
 
 import click
@@ -12,6 +13,15 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
 from coterie.client.rpc import operations
+from coterie.client.rpc.process_name import process_name
+
+
+def with_name(values: dict[str, Any]) -> dict[str, Any]:
+    """Name the session after the calling process, which uses it when this command has ended."""
+    # A repeat with the same --key must be the same request, also from another process.
+    if values["name"] is not None or click.get_current_context().params["request_key"]:
+        return values
+    return values | {"name": process_name("coterie", os.getppid())}
 
 
 def with_meta(body: dict[str, Any]) -> dict[str, Any]:
@@ -60,7 +70,10 @@ GROUP = PrimitiveCommand(
             operation=operations.open_session,
             parameters=(
                 option("ttl", "Time to live.", kind="time", default="60s"),
-                option("name", "Name to show in lists of holders."),
+                option(
+                    "name",
+                    "Name to show in lists of holders; default: host and id of the calling process.",
+                ),
                 option(
                     "meta",
                     "Additional data to show; can be repeated.",
@@ -68,6 +81,7 @@ GROUP = PrimitiveCommand(
                     metavar="KEY=VALUE",
                 ),
             ),
+            prepare=with_name,
             make_body=with_meta,
             id_field="session",
             columns=("session", "ttl_ms", "expires_in_ms", "token"),

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import json
+import time
 from dataclasses import replace
-from typing import Any
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 import click
 
-from coterie.api.tasks import OPERATIONS, OVERLAP_RULES
+from coterie.api.schema.durations import spell
+from coterie.api.tasks import OPERATIONS, OVERLAP_RULES, SKIP, Schedule
 from coterie.cli.primitives.jobs import ERROR, with_error
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
+from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import (
     JSON_DATA,
     OPEN_SESSION,
@@ -27,9 +32,14 @@ from coterie.cli.support.verbs import (
     with_json_data,
 )
 from coterie.client.rpc import operations
+from coterie.errors import CoterieError
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
 
 POOLS = NameSource(operations.list_pools.path, "pools", "pool")
 _HELD = CliParameter(name="tasks", is_required=True, is_many=True, metavar="TASK=TOKEN...")
+NEXT_RUNS_SHOWN = 3
 _COUNTS = ("pool", "added", "updated", "unchanged", "removed", "total")
 _SCHEDULE = (
     option("every", "Interval between runs.", kind="time"),
@@ -88,6 +98,47 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
     return {"tasks": [task | {"schedule": body}]}
 
 
+def next_runs(client: BlockingClient, values: dict[str, Any]) -> str:
+    """Return the next runs of a task in its time zone; nothing if they cannot be read."""
+    from coterie.node.schedules import following
+
+    try:
+        view = client.send(operations.get_task(values["pool"], values["task"])).schedule
+        if view is None or view.paused:
+            return ""
+        zone = view.timezone or "UTC"
+        schedule = Schedule(
+            view.every_ms or 0, view.start_ms or 0, view.cron or "", zone, SKIP, 1, 0
+        )
+        after_ms, runs = int(time.time() * 1_000), []
+        for _ in range(NEXT_RUNS_SHOWN):
+            if (slot_ms := following(schedule, after_ms, after_ms).slot_ms) is not None:
+                at = datetime.fromtimestamp(slot_ms / 1_000, ZoneInfo(zone))
+                runs.append(f"{at:%a %Y-%m-%d %H:%M:%S %Z}")
+                after_ms = slot_ms
+    except (CoterieError, ValueError, KeyError):
+        # The user may lack the right to read, or this machine may not know the time zone.
+        return ""
+    return f"next runs: {', '.join(runs) or 'none'}"
+
+
+def brief_pool(pool: dict[str, Any]) -> dict[str, Any]:
+    """Return a pool with the main fields of its tasks."""
+
+    def brief(task: dict[str, Any]) -> dict[str, Any]:
+        when = task["schedule"]
+        return {
+            "id": task["id"],
+            "state": task["state"],
+            "schedule": when and (when["cron"] or f"every {spell(when['every_ms'])}"),
+            "next_slot_ms": task["next_slot_ms"],
+            "failures": task["failures"],
+            "worker": name_or_id(task, "holder"),
+        }
+
+    return pool | {"tasks": [brief(task) for task in pool["tasks"]]}
+
+
 def with_tokens(values: dict[str, Any]) -> dict[str, Any]:
     """Make the tasks of the API from `TASK=TOKEN`."""
     pairs = token_pairs(values["tasks"], "TASK=TOKEN")
@@ -139,7 +190,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="schedule",
-            summary="Put one task with a schedule.",
+            summary="Put one task with a schedule, and show its next runs.",
             operation=operations.put_tasks,
             parameters=(
                 part("pool", POOLS),
@@ -150,6 +201,7 @@ GROUP = PrimitiveCommand(
             ),
             prepare=with_json_data,
             make_body=with_schedule,
+            footer=next_runs,
             columns=_COUNTS,
             id_field="pool",
             examples=(
@@ -230,6 +282,8 @@ GROUP = PrimitiveCommand(
             name="show",
             summary="Show a pool: its workers with their shares, and its tasks.",
             operation=operations.get_pool,
+            brief=brief_pool,
+            details='"coterie tasks task" shows all fields of one task.',
             id_field="pool",
             examples=("coterie tasks show reports --limit 20",),
         ),

@@ -20,7 +20,6 @@ from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.renewer import OnState
 from coterie.client.refusals import Occupied
-from coterie.client.rpc import operations
 from coterie.client.session import Session
 from coterie.errors import CoterieError, LockLost, Refused
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
@@ -40,7 +39,6 @@ FORWARDED = (
     signal.SIGUSR2,
 )
 # Time limit for looking up the name of the holder's session, for an error message.
-NAME_TIMEOUT_MS = 1_000
 
 
 @dataclass(slots=True, kw_only=True)
@@ -117,7 +115,7 @@ class HoldingRun:
             return EXIT_LOST
         except Refused as error:
             if not (self.is_quiet and isinstance(error, Occupied)):
-                self.log(await self._with_session_name(error))
+                self.log(error.detail)
             return EXIT_NOT_ACQUIRED
         except CoterieError as error:
             self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
@@ -158,20 +156,6 @@ class HoldingRun:
         except OSError as error:
             self.log(f"{command[0]}: cannot run the command: {error.strerror}")
             return EXIT_NOT_EXECUTABLE
-
-    async def _with_session_name(self, error: Refused) -> str:
-        """Return the error message, with the name of the holder's session after its id."""
-        holder = error.reason.get("holder")
-        if not isinstance(holder, str):
-            return error.detail
-        request = operations.get_session(holder, consistency="stale")
-        try:
-            name = (await self.client.call(request, timeout_ms=NAME_TIMEOUT_MS)).body.get("name")
-        except CoterieError:
-            return error.detail
-        if not isinstance(name, str) or not name.isprintable():
-            return error.detail
-        return error.detail.replace(holder, f"{holder} ({name})", 1)
 
     @contextmanager
     def _handling_signals(self) -> Iterator[None]:

@@ -23,6 +23,7 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
+from coterie.client.rpc.process_name import process_name
 
 if TYPE_CHECKING:
     from coterie.client.leases.grants import HeldBySession
@@ -129,7 +130,7 @@ def hold(
                     guarded=guarded,
                     create=create,
                     variables=variables,
-                    session_name=f"coterie {name} ({os.uname().nodename}, process {os.getpid()})",
+                    session_name=process_name(f"coterie {name}"),
                     environ=child_environ(os.environ, endpoints),
                     log=lambda text: echo_err(f"coterie {name.partition(' ')[0]}: {text}"),
                     **options,

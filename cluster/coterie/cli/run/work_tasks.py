@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,6 +11,7 @@ from coterie.cli.run.work_jobs import STOPPING_HELP, CommandRunner, work, workin
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import Duration, WrapperCommand, setting
 from coterie.cli.support.verbs import command_alone
+from coterie.client.rpc.process_name import process_name
 
 if TYPE_CHECKING:
     from coterie.client.aio import Client
@@ -86,7 +86,7 @@ def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> Non
                 environ["COTERIE_SLOT_MS"] = str(task.slot_ms)
             await commands.run(task, environ, task.data)
 
-        name = f"coterie tasks work {pool} ({os.uname().nodename}, process {os.getpid()})"
+        name = process_name(f"coterie tasks work {pool}")
         runner = client.runner(pool, ttl=ttl_ms / 1_000, name=name, **limits)
         for task in only:
             runner.task(task)(handle)

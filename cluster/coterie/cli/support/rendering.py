@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import zip_longest
 from typing import Any
 
 import click
@@ -30,6 +33,9 @@ TIMESTAMP_FIELDS = frozenset(
 """Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
 PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
 CELL_WIDTH_MAX = 60
+WORD_WIDTH_MAX = 36
+"""Words up to this length, such as the id of a session, are never split."""
+DEFAULT_WIDTH = 100
 
 
 def format_of(output: str | None) -> str:
@@ -61,15 +67,58 @@ def styled(text: str, **style: Any) -> str:
 
 
 def table(head: Iterable[str], rows: Iterable[Sequence[object]]) -> str:
-    """Return aligned columns below a bold heading; None is shown as a dash."""
-    lines = [tuple(head)]
-    lines.extend(tuple("-" if cell is None else str(cell) for cell in row) for row in rows)
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    first, *rest = (
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in lines
-    )
+    """Return aligned columns below a bold heading; None is shown as a dash.
+
+    Cells are wrapped to fit the terminal. If that is not enough, each row becomes a list of fields.
+    """
+    names = tuple(head)
+    body = [tuple("-" if cell is None else str(cell) for cell in row) for row in rows]
+    widths = _column_widths(list(zip(names, *body, strict=True)))
+    if widths is None:
+        return "\n\n".join(_fields(list(zip(names, row, strict=True))) for row in body)
+    first, *rest = (_row(row, widths) for row in (names, *body))
     return "\n".join((styled(first, bold=True), *rest))
+
+
+def _terminal_width() -> int:
+    return shutil.get_terminal_size((DEFAULT_WIDTH, 0)).columns
+
+
+def _column_widths(columns: Sequence[Sequence[str]]) -> list[int] | None:
+    """Narrow the widest columns until the table fits; return None if it cannot."""
+    widths = [max(map(len, column)) for column in columns]
+    excess = sum(widths) + 2 * (len(widths) - 1) - _terminal_width()
+    if excess <= 0 or len(columns[0]) == 1:
+        return widths
+    words = (max(map(len, " ".join(column).split()), default=1) for column in columns)
+    least = [min(length, WORD_WIDTH_MAX) for length in words]
+    for _ in range(excess):
+        wide = [at for at, width in enumerate(widths) if width > least[at]]
+        if not wide:
+            return None
+        widths[max(wide, key=lambda at: widths[at] - least[at])] -= 1
+    return widths
+
+
+def _wrapped(text: str, width: int) -> list[str]:
+    return [text] if len(text) <= width else textwrap.wrap(text, width, break_on_hyphens=False)
+
+
+def _row(cells: Sequence[str], widths: Sequence[int]) -> str:
+    lines = zip_longest(*map(_wrapped, cells, widths), fillvalue="")
+    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+
+
+def _fields(fields: Sequence[tuple[str, str]]) -> str:
+    """Return the values beside their bold names."""
+    indent = max((len(name) for name, _ in fields), default=0) + 3
+    width = max(_terminal_width() - indent, WORD_WIDTH_MAX)
+    return "\n".join(
+        styled(f"{name}:".ljust(indent - 2) if name else " " * (indent - 2), bold=True)
+        + "  "
+        + ("\n" + " " * indent).join(_wrapped(text, width))
+        for name, text in fields
+    )
 
 
 def rows(items: Iterable[Mapping[str, Any]], columns: Sequence[str], output: str) -> str:
@@ -97,15 +146,11 @@ def detail(item: Mapping[str, Any], output: str) -> str:
                 members = (f"{name}={cell(value, sys.maxsize)}" for name, value in _flat(each))
                 lines.append("\t".join((key, *members)))
         return "\n".join(lines)
-    width = max((len(_without_unit(key)) for key, _ in fields), default=0)
-    parts = [
-        "\n".join(
-            f"{styled(f'{_without_unit(key)}:'.ljust(width + 1), bold=True)}  {cell_of(key, value, 200)}"
-            for key, value in fields
-        )
-    ]
+    parts = [_fields([(_without_unit(key), cell_of(key, value, 200)) for key, value in fields])]
     for key, objects in lists.items():
-        columns = list(dict.fromkeys(name for each in objects for name, _ in _flat(each)))
+        flat = [field for each in objects for field in _flat(each)]
+        used = {name for name, value in flat if value not in (None, [], {})}
+        columns = [name for name in dict(flat) if name in used]
         parts.append(f"{styled(f'{key}:', bold=True)}\n{rows(objects, columns, output)}")
     return "\n\n".join(part for part in parts if part)
 

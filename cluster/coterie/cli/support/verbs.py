@@ -35,6 +35,8 @@ from coterie.cli.support.options import (
     format_option,
     timeout_option,
 )
+from coterie.cli.support.progress import progress_bar
+from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Operation, Request, new_key
@@ -48,6 +50,8 @@ Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload"] | tuple
 
 SILENCE_S = 2.0
 """Time without a response after which a message is shown on terminals."""
+QUICK_REQUESTS_MAX = 10
+"""Commands with more requests show a progress bar."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +90,8 @@ class Verb:
         done_text: output if the response is empty.
         render: returns the output for people, instead of a table.
         view: returns the items of a response, instead of `items`.
+        brief: returns the part of an item that a table shows.
+        footer: returns a text for standard error after a success, from the values of the parameters.
         success: returns whether the exit code is 0 instead of 1; or a field that must be true.
         one_request_per: parameter with several values; a request is sent for each value.
         prepare: completes the values of the parameters, for example from standard input.
@@ -107,6 +113,8 @@ class Verb:
     done_text: str = ""
     render: Callable[[FieldValues], str] | None = None
     view: Callable[[FieldValues], list[FieldValues]] | None = None
+    brief: Callable[[FieldValues], FieldValues] | None = None
+    footer: Callable[[BlockingClient, FieldValues], str] | None = None
     success: str | Callable[[FieldValues], bool] | None = None
     one_request_per: str | None = None
     prepare: Callable[[FieldValues], FieldValues] | None = None
@@ -306,23 +314,36 @@ def _execute(
     reminder_text = f"{command}: no response yet; trying for {roughly(timeout_ms)}"
     reminder = threading.Timer(SILENCE_S, echo_err, [reminder_text])
     reminder.daemon = True
-    if sys.stderr.isatty() and not any(request.wait_ms for request in requests):
+    if (
+        sys.stderr.isatty()
+        and verb.run is None
+        and not any(request.wait_ms for request in requests)
+    ):
         reminder.start()
     try:
         if verb.is_read:
             check_one_cluster(endpoints)
-        for request in requests:
-            # A verb with `run` prints its own messages.
-            is_silent = request.wait_ms and verb.run is None
-            with showing_wait(endpoints, values) if is_silent else nullcontext():
-                responses.append(send(client, request, verb, values))
+        with progress_bar(verb.name) as progress:
+            for request in requests:
+                # A verb with `run` prints its own messages.
+                is_silent = request.wait_ms and verb.run is None
+                with showing_wait(endpoints, values) if is_silent else nullcontext():
+                    responses.append(send(client, request, verb, values))
+                reminder.cancel()
+                if len(requests) > QUICK_REQUESTS_MAX:
+                    progress(len(responses), len(requests))
     except CoterieError as error:
         show(verb, responses, form)
         text = exits.describe(error, form, command=command, key=requests[len(responses)].key)
         exit_with(exits.code_of(error, is_read=verb.is_read), text)
     finally:
         reminder.cancel()
+    is_text = form in {"table", "lines"}
+    if is_text and verb.is_read:
+        add_session_names(client, responses)
     show(verb, responses, form)
+    if is_text and verb.footer is not None and (footer := verb.footer(client, values)):
+        echo_err(footer)
     exit_with(exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED)
 
 
@@ -422,6 +443,8 @@ def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:
         click.echo(rendering.dump(whole, form))
         return
     items = [item for response in responses for item in _items_of(verb, response)]
+    if form == "table" and verb.brief is not None:
+        items = [verb.brief(dict(item)) for item in items]
     if form == "name":
         names = [rendering.field_of(item, verb.id_field) for item in items if verb.id_field]
         text = "\n".join(str(name) for name in names if name is not None)

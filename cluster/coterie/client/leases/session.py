@@ -23,6 +23,7 @@ from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
 from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
 from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, Refused
@@ -54,6 +55,7 @@ async def open_session(
     timeout_ms: int | None = None,
 ) -> OpenedSession:
     """Open a session without renewing it."""
+    name = process_name() if name is None else name
     request = operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta)
     response = await connection.call(request, timeout_ms=timeout_ms)
     opened = msgspec.structs.asdict(request.decode(response))

@@ -668,7 +668,10 @@ class RunView(Result, frozen=True, kw_only=True):
 
 
 class ScheduleView(Result, frozen=True, kw_only=True):
-    """A schedule, with durations in milliseconds."""
+    """A schedule, with durations in milliseconds.
+
+    The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
+    """
 
     every_ms: int | None = None
     start_ms: int | None = None

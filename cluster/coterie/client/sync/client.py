@@ -456,15 +456,20 @@ class SyncSession(SessionMixin):
             ),
         )
 
-    def candidate(self, group: str, *, wait: Length = "1h") -> SyncCandidacy:
+    def candidate(
+        self, group: str, *, wait: Length = "1h", value: str | None = None
+    ) -> SyncCandidacy:
         """Return a candidate for the leadership of a group; `with` waits until it is elected.
+
+        Args:
+            value: text of at most 200 bytes that it publishes as the leader, such as its address.
 
         Examples:
             >>> with session.candidate("scheduler") as leadership:
             ...     print("leading", leadership.group)
             leading scheduler
         """
-        return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait))
+        return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait, value=value))
 
     def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.
@@ -895,7 +900,7 @@ class SyncClient(ClientMixin):
 
         Args:
             ttl: the cluster ends the session this long after its last renewal.
-            name: name of the session; other clients see it.
+            name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
@@ -1069,6 +1074,7 @@ class SyncClient(ClientMixin):
         group: str,
         *,
         name: str | None = None,
+        value: str | None = None,
         ttl: Length = "10s",
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
@@ -1078,6 +1084,7 @@ class SyncClient(ClientMixin):
         Args:
             group: name of the group.
             name: name of this candidate's session, shown to those who read the leader.
+            value: text of at most 200 bytes that this candidate publishes as the leader, such as its address.
             ttl: if the leader dies, there is no leader for this time.
             on_elected: called with the fencing token when this candidate becomes the leader.
             on_deposed: called with the fencing token when its leadership ends, for any reason.
@@ -1091,7 +1098,7 @@ class SyncClient(ClientMixin):
         return SyncElection(
             self._portal,
             self._inner.election(
-                group, name=name, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
+                group, name=name, value=value, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
             ),
         )
 
@@ -2198,9 +2205,26 @@ class SyncElection(SyncService):
         Examples:
             >>> with client.session(name="web-1") as web, web.candidate("scheduler"):
             ...     client.election("scheduler").leader()
-            Leader(session=..., token=..., name='web-1')
+            Leader(session=..., token=..., name='web-1', value=None)
         """
         return self._portal.run(self._inner.leader())
+
+    def observe(self) -> Generator[Leader | None, None, None]:
+        """Yield the current leader, and then each new one; None while there is no leader.
+
+        It continues through outages. A leadership that has already ended may be skipped.
+
+        Raises:
+            Refused: the client may not read the lock of the election.
+
+        Examples:
+            >>> with session.candidate("scheduler", value="10.0.0.7:8080"):
+            ...     for leader in client.election("scheduler").observe():
+            ...         print(leader.value)
+            ...         break
+            10.0.0.7:8080
+        """
+        return self._portal.each(self._inner.observe())
 
     def run(
         self, lead: Handler[SyncCandidacy], *, signals: bool | None = None, grace: Length = GRACE

@@ -1,6 +1,6 @@
 """Elections: one leader per group at a time.
 
-The leadership is a lock with the name `election/GROUP`. The cluster stores nothing else for it.
+The leadership is a lock with the name `election/GROUP`. The value of the leader is the note of its grant.
 
     election = client.election("schedulers")
 
@@ -14,17 +14,18 @@ The leadership is a lock with the name `election/GROUP`. The cluster stores noth
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing, suppress
 
 import msgspec
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.locks import ELECTION, Candidacy
-from coterie.client.refusals import LockHeld, SessionExpired, SessionNotFound
+from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.events import Resync
 from coterie.client.session import Session
 from coterie.client.workers.service import GRACE, Handler, Service, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
@@ -39,12 +40,14 @@ class Leader(msgspec.Struct, frozen=True):
     Attributes:
         session: id of its session.
         token: fencing token of its leadership; it increases with every election.
-        name: name of its session, if it has one and still exists.
+        name: name of its session, if it has one and the client may read sessions.
+        value: the text that it has published, such as its address.
     """
 
     session: str
     token: int
     name: str | None
+    value: str | None = None
 
 
 class Election(Service):
@@ -64,6 +67,7 @@ class Election(Service):
         group: str,
         *,
         name: str | None = None,
+        value: str | None = None,
         ttl: Length = "10s",
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
@@ -72,6 +76,7 @@ class Election(Service):
         self._new_lease = new_lease
         self._group = group
         self._session_name = name
+        self._value = value
         self._ttl_ms = ms_of(ttl, "ttl")
         self._on_elected = on_elected
         self._on_deposed = on_deposed
@@ -82,17 +87,61 @@ class Election(Service):
         Examples:
             >>> async with client.session(name="web-1") as web, web.candidate("scheduler"):
             ...     await client.election("scheduler").leader()
-            Leader(session=..., token=..., name='web-1')
+            Leader(session=..., token=..., name='web-1', value=None)
         """
-        holders = (await self._connection.send(operations.get_lock(ELECTION + self._group))).holders
+        return (await self._read())[0]
+
+    async def observe(self) -> AsyncGenerator[Leader | None, None]:
+        """Yield the current leader, and then each new one; None while there is no leader.
+
+        It continues through outages. A leadership that has already ended may be skipped.
+
+        Raises:
+            Refused: the client may not read the lock of the election.
+
+        Examples:
+            >>> async with session.candidate("scheduler", value="10.0.0.7:8080"):
+            ...     async for leader in client.election("scheduler").observe():
+            ...         print(leader.value)
+            ...         break
+            10.0.0.7:8080
+        """
+        leader, index = await self._read_with_retries()
+        yield leader
+        events = self._connection.watch(f"/locks/{ELECTION}{self._group}", after=index)
+        async with aclosing(events):
+            async for event in events:
+                if isinstance(event, Resync) or index is None or event.index > index:
+                    before = leader and leader.token
+                    leader, index = await self._read_with_retries()
+                    if (leader and leader.token) != before:
+                        yield leader
+
+    async def _read(self) -> tuple[Leader | None, int | None]:
+        """Return the leader, and the log position at which it was read."""
+        request = operations.get_lock(ELECTION + self._group)
+        response = await self._connection.call(request)
+        holders = request.decode(response).holders
         if not holders:
-            return None
-        session, token = holders[0].session, holders[0].token
-        try:
-            name = (await self._connection.send(operations.get_session(session))).name
-        except (SessionExpired, SessionNotFound):
-            name = None
-        return Leader(session, token, name)
+            return None, response.index
+        holder, name = holders[0], None
+        # The session may have ended, or the client may lack the right to read it.
+        with suppress(Refused):
+            name = (await self._connection.send(operations.get_session(holder.session))).name
+        return Leader(holder.session, holder.token, name, holder.note), response.index
+
+    async def _read_with_retries(self) -> tuple[Leader | None, int | None]:
+        while True:
+            try:
+                found = await self._read()
+            except CoterieError as error:
+                if isinstance(error, Refused) and not error.retryable:
+                    raise
+                self._log_outage(error)
+                await asyncio.sleep(PAUSE_MS / 1_000)
+            else:
+                self._log_recovery()
+                return found
 
     async def run(
         self, lead: Handler[Candidacy], *, signals: bool | None = None, grace: Length = GRACE
@@ -157,7 +206,7 @@ class Election(Service):
                 while not has_led:
                     # The wait has a limit; continue to wait.
                     with suppress(LockHeld):
-                        async with session.candidate(self._group) as candidacy:
+                        async with session.candidate(self._group, value=self._value) as candidacy:
                             has_led = True
                             try:
                                 await self._lead(candidacy, lead)

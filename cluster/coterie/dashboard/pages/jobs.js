@@ -144,10 +144,10 @@ export async function job(reader, { id }) {
 }
 
 /** @param {Api.JobView} job */
-const stateOf = ({ state, came_from, session, time_left_ms }) => [
+const stateOf = ({ state, came_from, session, worker, time_left_ms }) => [
   came_from && state === "ready" ? badge("dead", "bad") : badge(state, TONES[state]),
   small(came_from && `from ${came_from}`),
-  small(session && ["by ", client(session)]),
+  small(session ? ["by ", client(session)] : worker && `by ${worker}`),
   small(time_left_ms && `${duration(time_left_ms)} left`),
 ];
 

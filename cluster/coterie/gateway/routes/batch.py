@@ -84,7 +84,7 @@ class _Calls:
         commands = []
         size = 0
         for at, fields in enumerate(body.commands):
-            command = self._command(at, dict(fields))
+            command = self._command(at, dict(fields), batch.level)
             if type(command) not in SINGLE_COMMANDS:
                 raise bad_request(
                     f"commands[{at}].call", "is not allowed in a batch; send it alone"
@@ -120,7 +120,7 @@ class _Calls:
         )
         return msgspec.structs.replace(batch, commands=sealed)
 
-    def _command(self, at: int, fields: dict[str, Any]) -> Command:
+    def _command(self, at: int, fields: dict[str, Any], level: int) -> Command:
         where = f"commands[{at}]"
         spelled = fields.pop("call", None)
         if not isinstance(spelled, str):
@@ -130,7 +130,7 @@ class _Calls:
             )
         try:
             call, request = self._parse(spelled, fields)
-            return call.route.command(request)
+            return call.route.command(msgspec.structs.replace(request, level=level))
         except Problem as problem:
             if problem.code != "bad_request":
                 raise

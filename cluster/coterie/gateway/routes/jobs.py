@@ -76,6 +76,7 @@ def reserve(request: ParsedRequest) -> ReserveJobs:
         session=None if body.session is None else check_session(body.session),
         limit=body.limit,
         wait_ms=wait_ms(request),
+        worker=None if body.worker is None else check_name(body.worker, "worker"),
     )
 
 

@@ -66,17 +66,17 @@ def put(request: ParsedRequest) -> PutTasks:
         if task.id in ids:
             raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
         ids.add(task.id)
-        tasks.append(_new_task(task, field))
+        tasks.append(_new_task(task, field, request.level))
     return PutTasks(name_in(request, "pool"), tuple(tasks), body.replace, body.cap, body.give_back)
 
 
-def _new_task(task: TaskToPut, field: str) -> NewTask:
+def _new_task(task: TaskToPut, field: str, level: int) -> NewTask:
     data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
     schedule, paused = None, None
     if isinstance(task.schedule, str):
-        schedule = _schedule_of_text(task.schedule, f"{field}.schedule")
+        schedule = _schedule_of_text(task.schedule, f"{field}.schedule", level)
     elif task.schedule is not None:
-        schedule = _schedule(task.schedule, f"{field}.schedule")
+        schedule = _schedule(task.schedule, f"{field}.schedule", level)
         paused = task.schedule.paused
     return NewTask(
         check_name(task.id, f"{field}.id"), data, is_text, schedule, paused, task.max_failures
@@ -131,18 +131,18 @@ def _held(body: FinishTasksBody) -> tuple[tuple[str, int | None], ...]:
     )
 
 
-def _schedule_of_text(text: str, field: str) -> Schedule:
+def _schedule_of_text(text: str, field: str, level: int) -> Schedule:
     every = text.removeprefix("@every ")
     is_interval = re.fullmatch(durations.PATTERN, every) is not None
     body = TaskSchedule(every=every) if is_interval else TaskSchedule(cron=text)
     try:
-        return _schedule(body, field)
+        return _schedule(body, field, level)
     except Problem as problem:
         # The client did not send the part that the problem names.
         raise bad_request(field, problem.detail.partition(": ")[2]) from None
 
 
-def _schedule(body: TaskSchedule, field: str) -> Schedule:
+def _schedule(body: TaskSchedule, field: str, level: int) -> Schedule:
     if (body.every is None) == (body.cron is None):
         raise bad_request(field, "must have either every or cron")
     schedule = _slots(body, field)._replace(
@@ -150,6 +150,8 @@ def _schedule(body: TaskSchedule, field: str) -> Schedule:
         jitter_ms=length_ms(body.jitter, f"{field}.jitter", 0, JITTER_MS_MAX),
     )
     window = body.catchup_window
+    if window is None and schedule.cron and level >= 2:
+        return schedule  # Each slot gets its own window.
     if window is None:
         return schedule._replace(catchup_ms=schedules.default_catchup_ms(schedule))
     catchup_ms = length_ms(window, f"{field}.catchup_window", CATCHUP_MS_MIN, YEAR_MS)
@@ -167,15 +169,11 @@ def _slots(body: TaskSchedule, field: str) -> Schedule:
     assert body.cron is not None
     if body.start is not None:
         raise bad_request(f"{field}.start", "requires every; a cron expression has no start")
-    timezone = "UTC" if body.timezone is None else body.timezone
-    cron = schedules.ALIASES.get(body.cron, body.cron)
-    schedule = Schedule(0, 0, cron, timezone, SKIP, 0, 0)
     try:
-        schedules.check(schedule)
+        return schedules.parse_cron(body.cron, body.timezone)
     except ValueError as error:
         part, _, detail = str(error).partition(": ")
         raise bad_request(f"{field}.{part}", detail) from None
-    return schedule
 
 
 def show(context: ReadContext, request: ParsedRequest) -> PoolView:

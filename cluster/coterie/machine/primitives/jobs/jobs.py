@@ -159,7 +159,7 @@ class Jobs(WallTimePrimitive):
             return session
         store, names = self.store, tuple(dict.fromkeys(command.tubes))
         known = [tube for name in names if (tube := store.tubes.get(name)) is not None]
-        taken = store.take(known, command.limit, session, command.hold_ms)
+        taken = store.take(known, command.limit, session, command.hold_ms, command.worker)
         if taken:
             return Reserved(taken)
         if command.wait_ms <= 0:
@@ -174,7 +174,14 @@ class Jobs(WallTimePrimitive):
         tubes = tuple(store.tube(name) for name in names)
         arrival, since_ms = core.arrival(command.session, KIND, *names)
         entry = TubeQueueEntry(
-            names[0], command.session, arrival, since_ms, tubes, command.limit, command.hold_ms
+            names[0],
+            command.session,
+            arrival,
+            since_ms,
+            tubes,
+            command.limit,
+            command.hold_ms,
+            command.worker,
         )
         store.enter(entry)
         return core.park(entry, command.wait_ms)
@@ -372,7 +379,7 @@ class Jobs(WallTimePrimitive):
                 if session is None:
                     continue  # The session has expired, and its queue entry is gone.
             # Reserve first: a tube may be removed when its last waiter leaves.
-            taken = self.store.take(entry.tubes, entry.limit, session, entry.hold_ms)
+            taken = self.store.take(entry.tubes, entry.limit, session, entry.hold_ms, entry.worker)
             self.store.leave(entry)
             core.grant(entry, Reserved(taken))
 

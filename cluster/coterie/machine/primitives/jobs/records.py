@@ -7,8 +7,9 @@ tube places: by the first tube, in queue order; in the other queues by arrival.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from operator import attrgetter
+from typing import ClassVar
 
 from msgspec.structs import astuple
 
@@ -75,20 +76,26 @@ class _JobRecord(Record):
 
 
 class _HoldRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
+
     token: int
     job: int
     session: str | None
     since_ms: int
     deadline_ms: int
+    worker: str | None = None
 
 
 class _EntryRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
+
     tubes: tuple[str, ...]
     session: str | None
     limit: int
     arrival: int
     since_ms: int
     hold_ms: int | None
+    worker: str | None = None
 
 
 _TUBE = Layout(

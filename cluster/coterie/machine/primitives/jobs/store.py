@@ -281,6 +281,7 @@ class JobStore:
         limit: int,
         session: Session | None,
         hold_ms: int | None = None,
+        worker: str | None = None,
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes, ordered as if they were one."""
         available = [tube for tube in tubes if tube.is_available]
@@ -303,17 +304,23 @@ class JobStore:
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
-            taken.append(self.reserve(best, session, hold_ms))
+            taken.append(self.reserve(best, session, hold_ms, worker))
         return tuple(taken)
 
-    def reserve(self, job: Job, session: Session | None, hold_ms: int | None = None) -> Reservation:
+    def reserve(
+        self,
+        job: Job,
+        session: Session | None,
+        hold_ms: int | None = None,
+        worker: str | None = None,
+    ) -> Reservation:
         """Reserve a job for `hold_ms`, by default for its TTR."""
         core, tube = self.core, job.tube
         lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
         self.dequeue(job)
         token = core.tokens.next()
         session_id = None if session is None else session.id
-        hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms)
+        hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms, worker)
         counters = job.counters
         counters.attempts += 1
         job.mark_reserved(hold)

@@ -68,6 +68,7 @@ class Hold(msgspec.Struct, gc=False, eq=False):
     session: str | None
     since_ms: int
     deadline_ms: int
+    worker: str | None
 
 
 class Job(msgspec.Struct, gc=False, eq=False):
@@ -231,6 +232,7 @@ class TubeQueueEntry(QueueEntry):
     tubes: tuple[Tube, ...]
     limit: int
     hold_ms: int | None
+    worker: str | None
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -125,4 +125,5 @@ def _view(job: Job, now_ms: int) -> JobView:
         due_in_ms=None if job.due_ms is None else job.due_ms - now_ms,
         at_ms=job.at_ms,
         entry=job.entry,
+        worker=None if hold is None else hold.worker,
     )

@@ -55,12 +55,14 @@ class Slot:
     Attributes:
         due_ms: `slot_ms` with its jitter.
         deadline_ms: `due_ms` while the timer is set.
+        catchup_ms: its catch-up window, if the schedule has none.
     """
 
     task: Task
     slot_ms: int
     due_ms: int
     deadline_ms: int
+    catchup_ms: int
 
 
 @dataclass(slots=True, eq=False)

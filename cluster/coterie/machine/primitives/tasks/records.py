@@ -55,6 +55,8 @@ class _TaskRecord(Record):
 
 
 class _TimingRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"catchup_ms": 2}
+
     pool: str
     id: str
     schedule: Schedule
@@ -70,6 +72,7 @@ class _TimingRecord(Record):
     fired: int
     skipped: int
     missed: int
+    catchup_ms: int = 0
 
 
 class _RunRecord(Record):
@@ -198,7 +201,17 @@ class _Rows:
                 if (timing := pool.tasks[id].timing) is not None:
                     slot = timing.slot
                     slot_ms, due_ms = (None, None) if slot is None else (slot.slot_ms, slot.due_ms)
-                    yield 2, _TIMING.dump(timing, pool=name, id=id, slot_ms=slot_ms, due_ms=due_ms)
+                    yield (
+                        2,
+                        _TIMING.dump(
+                            timing,
+                            pool=name,
+                            id=id,
+                            slot_ms=slot_ms,
+                            due_ms=due_ms,
+                            catchup_ms=0 if slot is None else slot.catchup_ms,
+                        ),
+                    )
 
     def load_timings(self, records: Iterable[_TimingRecord], restoring: Restoring) -> None:
         revisions: set[int] = set()
@@ -218,7 +231,9 @@ class _Rows:
                     record.after_ms < record.slot_ms <= record.due_ms,
                     "a slot is not after the last one",
                 )
-                self._store.slots.arm(task, timing, record.slot_ms, record.due_ms)
+                self._store.slots.arm(
+                    task, timing, record.slot_ms, record.due_ms, record.catchup_ms
+                )
             self._store.slots.restore(task)
 
     def dump_runs(self) -> WeightedRows:

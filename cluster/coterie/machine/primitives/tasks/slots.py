@@ -132,12 +132,14 @@ class Slots:
         if slot_ms is None:
             timing.is_over = True
         else:
-            self.arm(task, timing, slot_ms, slot_ms + command.jitter_ms)
+            self.arm(task, timing, slot_ms, slot_ms + command.jitter_ms, command.catchup_ms)
         return True
 
-    def arm(self, task: Task, timing: TaskTiming, slot_ms: int, due_ms: int) -> None:
+    def arm(
+        self, task: Task, timing: TaskTiming, slot_ms: int, due_ms: int, catchup_ms: int
+    ) -> None:
         """Set the timer of the next slot."""
-        timing.slot = Slot(task, slot_ms, due_ms, due_ms)
+        timing.slot = Slot(task, slot_ms, due_ms, due_ms, catchup_ms)
         self._core.wall_deadlines.arm(TASK_SLOT, timing.revision, timing.slot)
 
     def due(self, slot: Slot) -> None:
@@ -220,7 +222,7 @@ class Slots:
         if slot.slot_ms <= timing.ran_ms <= wall_ms:
             # The slot has run already, before the clock was set back.
             return timing.ran_ms
-        if wall_ms - slot.due_ms > timing.schedule.catchup_ms:
+        if wall_ms - slot.due_ms > (timing.schedule.catchup_ms or slot.catchup_ms):
             self._miss(task, timing, 1, (("slot_ms", slot.slot_ms),))
         else:
             timing.ran_ms = slot.slot_ms

@@ -1,0 +1,30 @@
+"""The name by which other clients see this process."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from pathlib import PurePath
+
+from coterie.api.limits import NAME_BYTES_MAX
+
+
+def process_name(program: str | None = None, pid: int | None = None) -> str:
+    """Return a valid name such as `billing.py@web-1:4711`. Do not store it: a fork changes it.
+
+    It contains no arguments of the program, because they may be secrets.
+    """
+    place = f"@{_shortened(socket.gethostname(), NAME_BYTES_MAX // 2)}:{pid or os.getpid()}"
+    return _shortened(program or _program(), NAME_BYTES_MAX - len(place.encode())) + place
+
+
+def _program() -> str:
+    script = PurePath(sys.argv[0] if sys.argv else "")
+    name = script.parent.name if script.name == "__main__.py" else script.name
+    return "python" if name in {"", "-", "-c", "-m"} else name
+
+
+def _shortened(text: str, bytes_max: int) -> str:
+    printable = "".join(each if each.isprintable() else "?" for each in text)
+    return printable.encode()[:bytes_max].decode(errors="ignore")
