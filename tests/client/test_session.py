@@ -661,9 +661,9 @@ async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: Clien
     async with client.session() as session:
         for number in range(5):
             async with session.lock(f"orders/{number}"):
-                assert len(session._lease._local_locks) == 1
+                assert len(session._lease.local_locks) == 1
         gc.collect()
-        assert len(session._lease._local_locks) == 0
+        assert len(session._lease.local_locks) == 0
 
 
 async def test_a_lost_object_reports_no_more_states() -> None:

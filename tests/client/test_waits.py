@@ -15,7 +15,7 @@ from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations, polls
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.retry import Call, Done, Endpoints, Failed, Policy, Send
-from coterie.errors import LockLost
+from coterie.errors import Indefinite, LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
 from tests.client.network import Proxy
@@ -190,3 +190,16 @@ async def test_a_waiter_that_lost_its_session_in_an_outage_releases_its_grant() 
         assert server.holder("orders") is not None
         server.gate = None
         await until(lambda: server.holder("orders") is None)
+
+
+async def test_a_revocation_whose_wait_fails_is_not_definite() -> None:
+    """A repeat could revoke the next holder."""
+    async with ProxiedNode() as server, Client(server.endpoint, timeout_ms=500) as client:
+
+        async def gate(_path: str) -> web.Response | None:
+            return web.Response(status=404) if server.count("POST", "/revoke") > 1 else None
+
+        server.hold("orders")
+        server.gate = gate
+        with pytest.raises(Indefinite, match="cannot wait for the end"):
+            await client.revoke("orders", wait_ms=50)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from coterie import Client, ClientClosed, LockLost, SyncClient
+from coterie import Client, ClientClosed, LockHeld, LockLost, SyncClient
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import clean_environ
 from tests.polling import until
@@ -118,3 +119,28 @@ async def test_a_fork_has_its_own_session(served: ServedNode) -> None:
         stdout=asyncio.subprocess.PIPE,
     )
     assert (await process.communicate())[0] == b"lost held\nTrue\n"
+
+
+async def test_a_waiter_outlasts_its_session_but_not_its_client(
+    served: ServedNode, client: Client
+) -> None:
+    """No holder delays the close of the lost session."""
+    other = (await client.open_session(ttl_ms=60_000)).session
+    await client.acquire(other, "orders")
+    waiting = asyncio.create_task(client.lock("orders").acquire())
+    await until(lambda: served.node.parked)
+    [first] = set(sessions(served)) - {other}
+    await client.revoke_session(first)
+    await until(lambda: waiting.done() or (first not in sessions(served) and served.node.parked))
+    await client.close()
+    with pytest.raises(ClientClosed):
+        await waiting
+    assert sessions(served) == [other]
+
+
+async def test_a_lock_whose_object_was_dropped_excludes_other_callers(client: Client) -> None:
+    """The cluster would grant it again to the same session."""
+    await asyncio.create_task(client.lock("orders").acquire())
+    gc.collect()
+    with pytest.raises(LockHeld):
+        await client.lock("orders", wait=0).acquire()

@@ -15,7 +15,7 @@ from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
 from coterie.cli.support.waiting import with_name
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
-from coterie.errors import CoterieError, Indefinite
+from coterie.errors import Definite, Indefinite
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -74,6 +74,6 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     rest = request.with_wait(MS_MAX if until_ms is None else max(0, until_ms - now_ms()))
     try:
         return client.call(rest).body if rest.wait_ms else status
-    except CoterieError as error:
+    except Definite as error:
         # A definite error would invite a repeat without the key, which could hit the next holder.
         raise Indefinite(f"cannot wait for the end: {error.detail}", code=error.code) from error

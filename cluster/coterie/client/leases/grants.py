@@ -135,7 +135,7 @@ class HeldBySession(Acquirable):
                 return await self._acquire_until(until_ms)
             except LockLost:
                 # Nothing was used under the lost session, so the wait continues with the next one.
-                if session.state != "lost" or not (is_first or clock() < until_ms):
+                if session.state in {"held", "grace"} or not (is_first or clock() < until_ms):
                     raise
             is_first = False
 
@@ -189,7 +189,7 @@ class HeldBySession(Acquirable):
         acquired: list[LocalHold] = []
         try:
             for name in self._exclusive_names():
-                lock = LocalHold(session.local_lock(name), subject, is_reader=self._is_reader)
+                lock = LocalHold(session.local_locks, name, subject, is_reader=self._is_reader)
                 acquired.append(lock)
                 if not await lock.acquire(until_ms - self._connection.clock(), self._may_join):
                     why = ", or a writer waits for it" if self._is_reader else ""

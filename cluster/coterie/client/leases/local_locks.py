@@ -39,13 +39,13 @@ class _Entry:
 
 
 class LocalLock:
-    """The holders and waiters of one name. It exists as long as a `LocalHold` refers to it.
+    """The holders and waiters of one name.
 
     Attributes:
         shared: the grant of the holders, if more readers may use it.
     """
 
-    __slots__ = ("__weakref__", "holders", "queue", "shared")
+    __slots__ = ("holders", "queue", "shared")
 
     def __init__(self) -> None:
         self.holders: set[_Entry] = set()
@@ -73,10 +73,13 @@ class LocalHold:
         RuntimeError: the current task or thread holds the lock, and would wait for itself.
     """
 
-    __slots__ = ("_entry", "_lock", "joined")
+    __slots__ = ("_entry", "_lock", "_locks", "_name", "joined")
 
-    def __init__(self, lock: LocalLock, description: str, *, is_reader: bool) -> None:
-        user = caller()
+    def __init__(
+        self, locks: dict[str, LocalLock], name: str, description: str, *, is_reader: bool
+    ) -> None:
+        self._locks, self._name = locks, name
+        lock, user = locks.setdefault(name, LocalLock()), caller()
         if any(each.user is not None and each.user() is user for each in lock.holders):
             kind = "task" if asyncio.isfuture(user) else "thread"
             raise RuntimeError(f"this {kind} already holds the {description}; it is not reentrant")
@@ -147,3 +150,5 @@ class LocalHold:
         else:
             lock.queue.remove(self._entry)
         lock.admit()
+        if not lock.holders:
+            del self._locks[self._name]

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import weakref
 from collections.abc import Callable
 
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.session import SessionLease
-from coterie.client.rpc.retry import ClientClosed
 
 
 class ManagedSession:
@@ -25,6 +25,7 @@ class ManagedSession:
 
     async def current(self) -> SessionLease:
         """Return an open session. Callers at the same time share the request that opens one."""
+        self.lease.connection.ensure_open()
         if self.lease.state in {"free", "lost"}:
             if self._opening is None or self._opening[0] != os.getpid() or self._opening[1].done():
                 task = self.lease.connection.in_background(self._open())
@@ -33,16 +34,18 @@ class ManagedSession:
                 self._opening = os.getpid(), task
             opening = self._opening[1]
             await asyncio.wait({opening})
-            if opening.cancelled():
-                raise ClientClosed
-            opening.result()
+            if not opening.cancelled():
+                opening.result()
+        self.lease.connection.ensure_open()
         return self.lease
 
     async def _open(self) -> None:
         def on_state(state: LeaseState) -> None:
-            if state == "lost":
-                lease.connection.until_closed(lease.close_when_unused())
+            if state == "lost" and (lost := reference()) is not None:
+                lost.connection.until_closed(lost.close_when_unused())
 
         lease = self._new_lease(owner="process", on_state=on_state)
+        # The session must end if the client is garbage-collected.
+        reference = weakref.ref(lease)
         await lease.open(None)
         self.lease = lease

@@ -67,6 +67,7 @@ class SessionLease:
 
     Attributes:
         id, token: of the session; empty and 0 until it is open.
+        local_locks: the names that its tasks hold or wait for, even if the program has dropped their objects.
         offers: issued tickets by name. The program does not have to keep the objects.
         acquiring: names of requested locks and so on, by the Idempotency-Key of the request.
         revoked: revocations since the last renewal, by token. The response with such a grant may still be on
@@ -100,10 +101,7 @@ class SessionLease:
         self.token = 0
         self._own_renewer: LeaseRenewer | None = None
         self._is_opening = False
-        # Weak, because a session may use any number of names.
-        self._local_locks: weakref.WeakValueDictionary[str, LocalLock] = (
-            weakref.WeakValueDictionary()
-        )
+        self.local_locks: dict[str, LocalLock] = {}
         self.held = HeldObjects()
         self.offers: dict[str, Held] = {}
         self.acquiring: dict[str, str] = {}
@@ -289,10 +287,6 @@ class SessionLease:
                 self._resumed.remove(found)
                 return found
         return None
-
-    def local_lock(self, name: str) -> LocalLock:
-        """Return the lock by which the tasks of this session take turns with a name."""
-        return self._local_locks.setdefault(name, LocalLock())
 
     def cancel_at_close(self, task: asyncio.Task[Any]) -> None:
         """Cancel this task when the session is closed."""

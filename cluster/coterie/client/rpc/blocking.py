@@ -36,7 +36,7 @@ from coterie.client.rpc.retry import (
     RawResponse,
     Send,
 )
-from coterie.errors import CoterieError, Refused, Timeout, WrongCluster
+from coterie.errors import CoterieError, Timeout, WrongCluster
 
 # Attempts have their own time limits, but resolving a name can take longer.
 OVERTIME_MS = 500
@@ -83,7 +83,7 @@ class BlockingClient:
             while True:
                 try:
                     response = self._call(poll, self._timeout_ms)
-                except Refused as error:
+                except CoterieError as error:
                     poll = polls.throw(error)
                 else:
                     poll = polls.send(response)

@@ -189,7 +189,7 @@ class Connection:
                     if on_unknown is not None:
                         on_unknown(poll)
                     raise
-                except Refused as error:
+                except CoterieError as error:
                     poll = polls.throw(error)
                 else:
                     poll = polls.send(response)
@@ -365,6 +365,12 @@ class Connection:
     async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
         """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
         await self._transport().wait(task, timeout_s)
+
+    def ensure_open(self) -> None:
+        """Raise `ClientClosed` if `close` was called."""
+        self._forget_parent()
+        if self._closing is not None:
+            raise ClientClosed
 
     def close_at_end(self, session: Closeable) -> None:
         """Close this session when the client is closed."""

@@ -6,7 +6,6 @@ and `retry.py` repeats a poll after failures until the whole wait is over.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Generator, Mapping
 from itertools import count
 from typing import Any, TypeVar
@@ -24,6 +23,7 @@ from coterie.client.refusals import (
     Withdrawn,
 )
 from coterie.client.rpc.requests import FINAL, Request, Response
+from coterie.errors import CoterieError, Indefinite, Refused
 
 # Longest wait of one request. Many load balancers close connections that are silent for 60 s, some after
 # 30 s.
@@ -38,7 +38,7 @@ def polls_of(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, Res
     """Return the polls of a request that waits.
 
     Yields:
-        the next request: `send` the response, or `throw` the refusal.
+        the next request: `send` the response, or `throw` the error.
 
     Returns:
         the response to the whole request.
@@ -90,6 +90,10 @@ def _leave(request: Q, clock: Callable[[], int], until_ms: int) -> Generator[Q, 
     except NotHolder:
         # All have left between two polls.
         return replace(left, body=left.body | {"remaining": 0})
+    except Refused:
+        raise
+    except CoterieError as error:
+        raise _after_effect(error) from error
 
 
 def _revoke(
@@ -102,11 +106,20 @@ def _revoke(
         # Without the token, a poll could revoke the grant of the next holder.
         body = {} if request.path.startswith("/v1/sessions/") else {"token": holder["token"]}
         wait = replace(request, body=body, key=None, is_repeatable=True)
-        with contextlib.suppress(StaleToken, SessionExpired, SessionNotFound):
+        try:
             status = (yield from _polls(wait, clock, until_ms)).body
-            left_ms += [] if status["ended"] else [status["ends_within_ms"]]
+        except (StaleToken, SessionExpired, SessionNotFound):
+            continue
+        except CoterieError as error:
+            raise _after_effect(error) from error
+        left_ms += [] if status["ended"] else [status["ends_within_ms"]]
     status = {"ended": not left_ms, "ends_within_ms": max(left_ms, default=0)}
     return replace(revoked, body=revoked.body | status)
+
+
+def _after_effect(error: CoterieError) -> Indefinite:
+    """Return the error of a wait whose request has taken effect, so that it must not be definite."""
+    return Indefinite(f"cannot wait for the end: {error.detail}", code=error.code)
 
 
 # Operations that have an effect before they wait, by the end of their path.
