@@ -35,7 +35,7 @@ EPILOG = """
 Examples:
   coterie lock nightly-backup -- ./backup.sh
   coterie lock deploy --wait 10m -- make deploy
-  coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder and the position
+  coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder
   coterie lock cron/report --wait 0 -q -- ./report   # do nothing if it runs already
 
 The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_TOKEN. The token increases with every grant:
