@@ -145,11 +145,12 @@ class TestJobs:
         await one.reserve()
         assert await one.ask("bury 1 0") == "BURIED"
         assert await one.ask("kick 1") == "KICKED 1"
-        await one.reserve()
-        assert await one.ask("release 1 0 60") == "RELEASED"
+        for delay in (0, 60):
+            await one.reserve()
+            assert await one.ask(f"release 1 0 {delay}") == "RELEASED"
         info = node.machine.jobs.views.job(1, 0)
         assert info is not None
-        assert (info.tube, info.failures) == ("dead", 2)
+        assert (info.tube, info.failures) == ("dead", 3)
         assert info.last_error is not None
         assert info.last_error.type == "released"
 
