@@ -345,6 +345,7 @@ async def test_show_a_job(any_api: Api) -> None:
     (taken,) = await reserve(any_api, session=session)
     await any_api.advance(500)
     assert (await any_api.get(f"/v1/jobs/{job}")).body == {
+        "worker": None,
         "job": job,
         "tube": "mail",
         "state": "reserved",
