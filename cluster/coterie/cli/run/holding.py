@@ -38,7 +38,6 @@ FORWARDED = (
     signal.SIGUSR1,
     signal.SIGUSR2,
 )
-# Time limit for looking up the name of the holder's session, for an error message.
 
 
 @dataclass(slots=True, kw_only=True)
