@@ -87,7 +87,7 @@ def test_no_response_is_declared_again() -> None:
         and any(fields <= each for each in members)
     ]
     # It combines a lock and a session.
-    assert copies == ["Leader"]
+    assert copies == []
 
 
 def test_no_public_method_returns_an_untyped_dict() -> None:
