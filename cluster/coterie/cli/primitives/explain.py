@@ -35,7 +35,8 @@ def render(response: dict[str, Any]) -> str:
         parts.append("\n".join(lines))
     if response["deadlock"] is not None:
         parts.append(
-            styled("deadlock", fg="red", bold=True) + f": {cell(response['deadlock']['advice'], 500)}"
+            styled("deadlock", fg="red", bold=True)
+            + f": {cell(response['deadlock']['advice'], 500)}"
         )
     if not response["complete"]:
         parts.append(
