@@ -27,7 +27,7 @@ LEFTOVER_GRACE_S = 5.0
 LONG = re.compile(
     r"""tests/(
         integration/(?!test_(kills|releases|ttl)\.py)(?=.*test_)
-        | dashboard/test_browser
+        | dashboard/test_(browser|files)
         | deploy/test_(cut|dockerfile|kubernetes)
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)

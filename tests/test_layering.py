@@ -58,6 +58,8 @@ WALL_CLOCKS = (
     # The age of files.
     "gateway/routes/metrics.py",
     "cli/admin/backup.py",
+    # The next runs of a schedule.
+    "cli/primitives/tasks.py",
 )
 # One class in four layers, and the list of private names that they use.
 ENGINE = tuple(

@@ -20,7 +20,7 @@ import pytest
 
 import coterie as package
 from coterie import testing
-from coterie.client.leases.lease import Lease
+from coterie.client.leases.lease import Lease, Renewal
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import pages, text_of
 from tests.test_fencing import Bucket
@@ -52,7 +52,8 @@ def getters(owner: object) -> list[Any]:
 def needs_example(found: Any) -> bool:
     """Values, exceptions and protocols need none: the examples of methods show them."""
     return inspect.isfunction(found) or not (
-        issubclass(found, msgspec.Struct | dict | Lease | Exception) or Protocol in found.__bases__
+        issubclass(found, msgspec.Struct | dict | Lease | Renewal | Exception)
+        or Protocol in found.__bases__
     )
 
 

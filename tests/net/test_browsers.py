@@ -6,14 +6,17 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import TYPE_CHECKING
 
 import pytest
-from playwright.async_api import Page
 
 from coterie.fronts.gohttp.messages import GoRequest, GoResponse, text_response
 from coterie.fronts.gohttp.server import GoServer
 from coterie.net.browsers import refusal
 from coterie.net.http import RequestHead
+
+if TYPE_CHECKING:
+    from playwright.async_api import Page
 
 NAMES = frozenset({"coterie.example.com"})
 LANGUAGE = "Accept-Language: en-US,en;q=0.9"

@@ -6,7 +6,7 @@ Commands and outcomes have the numbers 80 to 119.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -155,7 +155,10 @@ class ReserveJobs(Command, frozen=True, tag=81):
         return self.limit
 
     def texts_inside(self) -> Iterable[str]:
-        return self.tubes if self.worker is None else (*self.tubes, self.worker)
+        return self.tubes
+
+    def objects(self) -> Sequence[str]:
+        return self.tubes
 
 
 class ReserveJob(Command, frozen=True, tag=82):

@@ -273,7 +273,7 @@ async def test_a_room_in_use_is_not_changed(place: Place) -> None:
     for command in (SetRoom("session-queue", 10, 30_000, 2), JoinRoom("session-queue")):
         await NodeClient(place.node).execute(command)
     code, out, _ = await _as_time_passes(place, _queue(0, 10))
-    assert (code, "before the first visitor joins" in " ".join(out.split())) == (1, True)
+    assert (code, "before the first visitor joins" in out) == (1, True)
     code, out, _ = await _as_time_passes(place, _queue(45, 40, "--dry-run"))
     assert (code, "WOULD IMPORT" in out) == (0, True)
     room = place.node.machine.rooms.view("session-queue", place.node.now_ms())

@@ -114,8 +114,7 @@ class TestWaiting:
                 process.stdin.close()
                 assert (await rest_of(process))[0] == 0
         for shown in (out, why):
-            assert shown.splitlines()[-2].endswith("NOTE")
-            assert shown.splitlines()[-1].endswith("migration 42")
+            assert re.search(r"NOTE.*\n.* migration 42", shown)
 
     async def test_quiet_prints_nothing_if_the_lock_is_held(self) -> None:
         """But it prints other errors; cron sends a mail for each line."""
@@ -334,7 +333,7 @@ class TestSemaphoreAndClaim:
                 assert (code, out) == (75, "")
                 assert "has 1 of 3 units free" in err
                 assert "(report 7); 0 in its queue" in err
-                assert "(coterie semaphore s (" in err
+                assert "(coterie semaphore s@" in err
                 assert process.stdin is not None
                 process.stdin.close()
                 assert (await rest_of(process))[0] == 0

@@ -63,6 +63,7 @@ def objects(value: Any) -> list[Any]:
     return [one for item in value for one in objects(item)] if isinstance(value, list) else []
 
 
+@pytest.mark.long
 def test_the_document_is_valid() -> None:
     """Check the document with an OpenAPI 3.1 validator."""
     document = msgspec.json.decode(openapi.document(ROUTES, "1"))

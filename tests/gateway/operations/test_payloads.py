@@ -108,7 +108,7 @@ def test_deeply_nested_payloads_are_refused() -> None:
     for _ in range(JSON_DEPTH_MAX - 1):
         nested = [nested]
     assert to_bytes(nested, "data", 1_000)[1] is None
-    with pytest.raises(Problem, match="data: nests deeper than 12"):
+    with pytest.raises(Problem, match="data: nests deeper than 100"):
         to_bytes([nested], "data", 1_000)
 
 

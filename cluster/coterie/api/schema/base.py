@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from types import ModuleType, NoneType
 from typing import (
@@ -83,6 +83,10 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     def texts_inside(self) -> Iterable[str]:
         """Return the names inside lists and other nested fields. They have the limits of `texts`."""
         return ()
+
+    def objects(self) -> Sequence[str]:
+        """Return the names of the objects for which a principal needs the right of its `verb`."""
+        return [*self.texts_inside(), *(getattr(self, field) for field in self.texts[:1])]
 
 
 class Abandon(Command, frozen=True, tag=7):

@@ -35,7 +35,6 @@ PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
 CELL_WIDTH_MAX = 60
 WORD_WIDTH_MAX = 36
 """Words up to this length, such as the id of a session, are never split."""
-DEFAULT_WIDTH = 100
 
 
 def format_of(output: str | None) -> str:
@@ -81,7 +80,8 @@ def table(head: Iterable[str], rows: Iterable[Sequence[object]]) -> str:
 
 
 def _terminal_width() -> int:
-    return shutil.get_terminal_size((DEFAULT_WIDTH, 0)).columns
+    # In a pipe, a row stays one line, for grep.
+    return shutil.get_terminal_size((sys.maxsize, 0)).columns
 
 
 def _column_widths(columns: Sequence[Sequence[str]]) -> list[int] | None:
