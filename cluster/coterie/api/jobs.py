@@ -157,7 +157,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
     def texts_inside(self) -> Iterable[str]:
         return self.tubes
 
-    def objects(self) -> Sequence[str]:
+    def object_names(self) -> Sequence[str]:
         return self.tubes
 
 

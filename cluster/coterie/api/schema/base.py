@@ -84,7 +84,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         """Return the names inside lists and other nested fields. They have the limits of `texts`."""
         return ()
 
-    def objects(self) -> Sequence[str]:
+    def object_names(self) -> Sequence[str]:
         """Return the names of the objects for which a principal needs the right of its `verb`."""
         return [*self.texts_inside(), *(getattr(self, field) for field in self.texts[:1])]
 

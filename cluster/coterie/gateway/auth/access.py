@@ -135,7 +135,7 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
         return [Need(command.verb, kind)]
     if (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, command.verb, job)
-    return [Need(command.verb, kind, name) for name in command.objects() or [""]]
+    return [Need(command.verb, kind, name) for name in command.object_names() or [""]]
 
 
 def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> list[Need]:
