@@ -31,8 +31,6 @@ from coterie.gateway.replies import REASONS
 from coterie.gateway.replies.derived import response_type
 
 PACKAGE = Path(__file__).parent / "coterie"
-# What releases the result of a method if its caller is interrupted before it gets it.
-UNDO = {("Acquirable", "acquire"): "partial(release_token, self._inner)"}
 # Paragraphs of docstrings that do not apply to the sync client. Sections such as "Args:" always do.
 ASYNCIO_ONLY = re.compile(r"(?!\w+:\n).*(event loop|cancelled)", re.DOTALL)
 # The responses that the SDK decodes. The command line prints the others as they are.
@@ -146,7 +144,7 @@ class SyncClient:
             yield self._property(attribute, kind, f'    """{meaning[0].upper()}{meaning[1:]}"""\n')
         for method in _methods(node):
             if not method.name.startswith("_") and method.name not in inherited:
-                yield self._method(method, UNDO.get((name, method.name)))
+                yield self._method(method)
         # Former names of methods.
         yield from (ast.unparse(each) for each in node.body if isinstance(each, ast.Assign))
 
@@ -156,7 +154,7 @@ class SyncClient:
             value = f"{self._write(kind)}(self._portal, {value})"
         return f"@property\ndef {name}(self) -> {self._sync(kind)}:\n{docstring}    return {value}"
 
-    def _method(self, method: Method, undo: str | None) -> str:
+    def _method(self, method: Method) -> str:
         name, returns = method.name, ast.unparse(method.returns or ast.Constant(None))
         docstring = f"    {_docstring(method)}\n".replace("\n", "\n    ").rstrip(" ")
         if any(
@@ -174,7 +172,7 @@ class SyncClient:
         elif kind != returns and self._is_handle(kind):
             call = f"self._reserve({self._write(kind)}, lambda: {call})"
         elif isinstance(method, ast.AsyncFunctionDef):
-            call = f"self._portal.run({call}, undo={undo})" if undo else f"self._portal.run({call})"
+            call = f"self._portal.run({call})"
         if self._is_handle(returns):
             call = f"{self._write(returns)}(self._portal, {call})"
         result = call if returns == "None" else f"return {call}"

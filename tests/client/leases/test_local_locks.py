@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -122,3 +123,42 @@ async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: 
                 lock.acquire()
 
     await asyncio.to_thread(twice)
+
+
+async def test_a_loss_cancels_all_readers_of_one_object(client: Client) -> None:
+    """They have the same token, which must not identify their uses."""
+    lock, inside = client.lock("prices", shared=True), []
+
+    async def read() -> None:
+        async with lock as own:
+            inside.append(own)
+            await asyncio.Event().wait()
+
+    readers = [asyncio.create_task(read()) for _ in range(3)]
+    await until(lambda: len(inside) == 3)
+    assert len(set(inside)) == 3
+    await client.revoke("prices")
+    errors = await asyncio.gather(*readers, return_exceptions=True)
+    assert [type(error) for error in errors] == [LockLost] * 3
+
+
+async def test_a_thread_releases_only_its_own_use_of_one_object(served: ServedNode) -> None:
+    """A reader stays inside while another one comes and goes."""
+
+    def read() -> None:
+        with SyncClient(served.endpoint) as client, ThreadPoolExecutor(1) as other:
+            lock = client.lock("prices", shared=True)
+
+            def visit() -> None:
+                with lock:
+                    pass
+
+            with lock:
+                for _ in range(2):
+                    other.submit(visit).result()
+                    with client.session() as writer, pytest.raises(LockHeld):
+                        writer.lock("prices", wait=0.3).acquire()
+                    assert lock.check()
+            assert not lock.show().holders
+
+    await asyncio.to_thread(read)

@@ -22,7 +22,7 @@ import contextlib
 import copy
 import weakref
 from collections.abc import Mapping
-from typing import Any, ClassVar, Literal, Self, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
 
@@ -274,6 +274,7 @@ class Acquirable(Held):
     def __init__(self, name: str, *, on_state: OnState | None = None):
         super().__init__(name, on_state=on_state)
         self._user: weakref.ref[Any] | None = None
+        self._uses = 0
         self._is_acquiring = False
         self._copies: list[Self] = []
 
@@ -290,13 +291,7 @@ class Acquirable(Held):
             >>> lock.state
             'held'
         """
-        own = self._unused()
-        own._user = weakref.ref(caller())
-        own._is_acquiring = True
-        try:
-            return await own._acquire(wait)
-        finally:
-            own._is_acquiring = False
+        return (await Use.acquire(self, wait)).token
 
     async def release(self) -> None:
         """Release it. If the cluster cannot be reached in time, this continues in the background.
@@ -314,8 +309,7 @@ class Acquirable(Held):
         await self._own()._release()
 
     async def __aenter__(self) -> Self:
-        own = with_token(self, await self.acquire())
-        assert own is not None
+        own = (await Use.acquire(self)).own
         own._enter_scope()
         return own
 
@@ -484,27 +478,42 @@ def interrupt(held: Held, reason: str) -> None:
 # For the sync client, whose `with` blocks may end in another thread.
 
 
-def with_token(shared: A, token: int | None) -> A | None:
-    """Return the object or copy that has the grant with this token; None: the caller's grant."""
-    if token is None:
-        return shared._own()
-    for each in shared._all():
-        if each._grant is not None and each._grant.token == token:
-            return each
-    return None
+class Use(Generic[A]):
+    """One acquisition of an object. The token cannot identify it, because readers have the same one.
 
+    Attributes:
+        own: the object or copy that has the grant.
+    """
 
-async def release_token(shared: Acquirable, token: int) -> None:
-    """Release the grant with this token, unless it was released or lost."""
-    if (own := with_token(shared, token)) is not None:
+    def __init__(self, own: A, token: int):
+        self.own, self.token, self._number = own, token, own._uses
+
+    @classmethod
+    async def acquire(cls, shared: A, wait: Length | None = None) -> Use[A]:
+        """Acquire an object, or a copy of it."""
+        own = shared._unused()
+        own._user = weakref.ref(caller())
+        own._uses += 1
+        own._is_acquiring = True
+        try:
+            return cls(own, await own._acquire(wait))
+        finally:
+            own._is_acquiring = False
+
+    async def leave(self, error: BaseException | None) -> None:
+        """Release the grant of a `with` block that has ended with this error, unless it was released."""
+        if self.own._uses == self._number:
+            await self.own._leave(error)
+
+    async def undo(self) -> None:
+        """Release the grant, unless it was released or lost."""
         with contextlib.suppress(CoterieError):
-            await own._release()
+            await self.leave(None)
 
 
-async def leave_token(shared: Acquirable, token: int | None, error: BaseException | None) -> None:
-    """Release the grant of a `with` block that has ended with this error, unless it was released."""
-    if (own := with_token(shared, token)) is not None:
-        await own._leave(error)
+async def leave_own(shared: Acquirable, error: BaseException | None) -> None:
+    """Do the same as `Use.leave` for the caller's grant."""
+    await shared._own()._leave(error)
 
 
 def loss_of(held: Held) -> LockLost:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -16,7 +15,7 @@ from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
 from coterie.client.jobs import Job, Moment, Tube
 from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.held import Acquirable, Attempt, Held, State, release_token
+from coterie.client.leases.held import Acquirable, Attempt, Held, State
 from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
@@ -488,21 +487,6 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
     """Something to acquire and release, or to use with `with`."""
 
     _inner: Acquirable
-
-    def acquire(self, wait: Length | None = None) -> int:
-        """Acquire it, waiting at most `wait`, and return the fencing token.
-
-        Raises:
-            Refused: it was not free in time; the error has the holder.
-            LockLost: it was lost before it could be used.
-
-        Examples:
-            >>> lock = session.lock("orders")
-            >>> token = lock.acquire(wait="5s")
-            >>> lock.state
-            'held'
-        """
-        return self._portal.run(self._inner.acquire(wait), undo=partial(release_token, self._inner))
 
     def release(self) -> None:
         """Release it. If the cluster cannot be reached in time, this continues in the background.

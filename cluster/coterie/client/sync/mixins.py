@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Self, TypeVar, overload
 from coterie.api.schema.durations import Length
 from coterie.client.aio import Client, connection_of
 from coterie.client.jobs import Job
-from coterie.client.leases.held import Acquirable, leave_token, loss_of, release_token, with_token
+from coterie.client.leases.held import Acquirable, Use, leave_own, loss_of
 from coterie.client.session import Session
 from coterie.client.sync.portal import (
     Closing,
@@ -149,13 +149,10 @@ class AcquirableMixin(Handle):
 
     def __enter__(self) -> Self:
         statement = statement_of(self)
-        token = self._portal.run(
-            self._inner.acquire(), undo=partial(release_token, self._inner), statement=statement
-        )
+        use = self._portal.run(Use.acquire(self._inner), undo=Use.undo, statement=statement)
         if statement is not None:
-            set_exit_arguments(statement, token=token)
-        own = with_token(self._inner, token)
-        return self if own is None or own is self._inner else type(self)(self._portal, own)
+            set_exit_arguments(statement, use=use)
+        return self if use.own is self._inner else type(self)(self._portal, use.own)
 
     @leaving
     def __exit__(
@@ -164,10 +161,10 @@ class AcquirableMixin(Handle):
         error: BaseException | None,
         traceback: object,
         *,
-        token: int | None = None,
+        use: Use[Acquirable] | None = None,
     ) -> None:
         try:
-            self._portal.run(leave_token(self._inner, token, error))
+            self._portal.run(leave_own(self._inner, error) if use is None else use.leave(error))
         except LockLost as loss:
             _raise_loss(loss, error)
         except RuntimeError:
@@ -175,6 +172,21 @@ class AcquirableMixin(Handle):
                 raise
             # Another thread has closed the client, and with it the session.
             _raise_loss(loss_of(self._inner), error)
+
+    def acquire(self, wait: Length | None = None) -> int:
+        """Acquire it, waiting at most `wait`, and return the fencing token.
+
+        Raises:
+            Refused: it was not free in time; the error has the holder.
+            LockLost: it was lost before it could be used.
+
+        Examples:
+            >>> lock = session.lock("orders")
+            >>> token = lock.acquire(wait="5s")
+            >>> lock.state
+            'held'
+        """
+        return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
 
 
 class JobMixin(Handle):
