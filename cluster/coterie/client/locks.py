@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar
@@ -13,7 +14,7 @@ from coterie.client.leases.held import Grant
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SessionLease
-from coterie.client.refusals import GrantEnded
+from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import LocksGranted, LockView, RevokedGrant, SessionHold
@@ -21,6 +22,8 @@ from coterie.errors import CoterieError, Refused
 
 # Prefix of the locks behind elections.
 ELECTION = "election/"
+# How long a refusal may be delayed to find the holder.
+HOLDER_TIMEOUT_MS = 1_000
 
 
 class Lock(HeldBySession):
@@ -102,6 +105,26 @@ class Lock(HeldBySession):
             return False
         is_held = view.more_holders > 0 or any(one.token == grant.token for one in view.holders)
         return is_held and not view.queue_length
+
+    async def _local_refusal(self) -> LockHeld:
+        holders = []
+        # The other task may only be waiting as well.
+        if self.name in self._session.acquiring.values():
+            with contextlib.suppress(CoterieError):
+                holders = (await self.show(timeout_ms=HOLDER_TIMEOUT_MS)).holders
+        if not holders or (holder := holders[0]).session == self._session.id:
+            return await super()._local_refusal()
+        return LockHeld(
+            f'lock "{self.name}" is held by session {holder.session}, and another task of session '
+            f"{self._session.id} waits for it",
+            reason={
+                "name": self.name,
+                "holder": holder.session,
+                "held_for_ms": holder.held_for_ms,
+                "holder_token": holder.token,
+                "holder_note": holder.note,
+            },
+        )
 
 
 class Locks(HeldBySession):

@@ -162,3 +162,18 @@ async def test_a_thread_releases_only_its_own_use_of_one_object(served: ServedNo
             assert not lock.show().holders
 
     await asyncio.to_thread(read)
+
+
+async def test_a_refusal_behind_a_waiting_task_names_the_holder(
+    served: ServedNode, client: Client
+) -> None:
+    """The first task of the session only waits, so it is not the holder."""
+    async with client.session() as other, other.lock("prices", note="import") as held:
+        first = asyncio.create_task(client.lock("prices").acquire())
+        await until(lambda: served.node.parked)
+        with pytest.raises(LockHeld, match=f"held by session {other.id}") as caught:
+            await client.lock("prices", wait=0).acquire()
+        refusal = caught.value
+        assert (refusal.holder, refusal.holder_token) == (other.id, held.token)
+        assert refusal.holder_note == "import"
+    await first

@@ -192,15 +192,19 @@ class HeldBySession(Acquirable):
                 lock = LocalHold(session.local_locks, name, subject, is_reader=self._is_reader)
                 acquired.append(lock)
                 if not await lock.acquire(until_ms - self._connection.clock(), self._may_join):
-                    why = ", or a writer waits for it" if self._is_reader else ""
-                    raise LockHeld(
-                        f"{subject} is held by another task of session {session.id}{why}",
-                        reason={"name": self.name, "holder": session.id},
-                    )
+                    raise await self._local_refusal()
         except BaseException:
             _release_locally(acquired)
             raise
         return acquired
+
+    async def _local_refusal(self) -> LockHeld:
+        """Return the error of a wait that has ended behind another task of this session."""
+        why = ", or a writer waits for it" if self._is_reader else ""
+        return LockHeld(
+            f'{self.kind} "{self.name}" is held by another task of session {self._session.id}{why}',
+            reason={"name": self.name, "holder": self._session.id},
+        )
 
     async def _request_grant(self, until_ms: int, local_locks: list[LocalHold]) -> Grant | None:
         """Wait for the grant; return None if it ended before its response.
