@@ -14,6 +14,7 @@ from coterie.client.rpc.events import Event, EventStream, Resync
 from coterie.client.rpc.retry import Policy
 from coterie.gateway.events.matching import message
 from coterie.gateway.events.watchers import GOODBYE
+from coterie.testing.served_node import ServedNode
 from tests.polling import until
 
 
@@ -272,3 +273,15 @@ async def test_a_watch_ends_with_its_client() -> None:
         await asyncio.wait_for(watching, 30)
     server.close()
     assert connected == 1
+
+
+async def test_a_watch_that_waits_for_an_event_ends_with_its_client(served: ServedNode) -> None:
+    """When its connections are closed, aiohttp does not wake a task that reads a response."""
+    async with Client(served.endpoint) as client:
+        async with client.lock("orders"):
+            pass
+        events = client.watch("/locks/orders", after=0)
+        assert [(await anext(events)).what for _ in range(2)] == ["granted", "released"]  # type: ignore[union-attr]
+        waiting = asyncio.ensure_future(anext(events))
+    with pytest.raises(RuntimeError, match="the client is closed"):
+        await waiting

@@ -94,6 +94,9 @@ class Transport:
     async def close(self) -> None:
         """Close all connections."""
         self._is_closed = True
+        # Closing the pool does not wake a watch that waits for data.
+        for endpoint in self.polls:
+            self._cancel_polls(endpoint)
         channels = [channel for some in self._channels.values() for channel in some]
         for channel in channels:
             channel.close("the client was closed")
@@ -229,11 +232,14 @@ class Transport:
         """
         if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
             self._http.connector.clear_dns_cache()
+        self._cancel_polls(endpoint)
+        for channel in self._channels[endpoint]:
+            channel.suspect(since)
+
+    def _cancel_polls(self, endpoint: str) -> None:
         polls = self.polls[endpoint]
         while polls:
             polls.popitem()[1]()
-        for channel in self._channels[endpoint]:
-            channel.suspect(since)
 
     # Channels.
 
