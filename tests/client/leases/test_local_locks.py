@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from contextvars import copy_context
 
 import pytest
 
@@ -177,3 +179,22 @@ async def test_a_refusal_behind_a_waiting_task_names_the_holder(
         assert (refusal.holder, refusal.holder_token) == (other.id, held.token)
         assert refusal.holder_note == "import"
     await first
+
+
+async def test_a_reused_thread_waits_for_the_lock_of_its_earlier_call(served: ServedNode) -> None:
+    """Web frameworks enter and leave a `with` block in pool threads, with a context for each call."""
+
+    def serve() -> None:
+        with SyncClient(served.endpoint) as client:
+            lock = client.lock("prices", wait=0)
+            # The program has used a lock at its start.
+            with lock:
+                pass
+            with ExitStack() as request:
+                copy_context().run(request.enter_context, lock)
+                second = copy_context()
+                second.run(request.enter_context, client.lock("rates"))
+                with pytest.raises(LockHeld):
+                    second.run(lock.acquire)
+
+    await asyncio.to_thread(serve)

@@ -11,7 +11,8 @@ import contextlib
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any
 
@@ -23,6 +24,24 @@ from coterie.client.rpc.exchange import wake
 # time too, because the request of another reader may be in progress.
 READER_CHECK_S = 1.0
 
+# An object that identifies the context, and a token that is valid in this context only.
+_CONTEXT: ContextVar[tuple[object, Any]] = ContextVar("context", default=(None, None))
+
+
+def identify_context() -> None:
+    """Give the context of the current thread an identity, before it acquires something.
+
+    A pool thread of a web framework serves many requests, each in a copy of a context. If one of them holds
+    a lock, the next one is not the holder, and has to wait.
+    """
+    identity, token = _CONTEXT.get()
+    try:
+        _CONTEXT.reset(token)
+    except (TypeError, ValueError, RuntimeError):
+        # The context is new, or a copy.
+        identity = object()
+    _CONTEXT.set((identity, _CONTEXT.set((None, None))))
+
 
 @dataclass(slots=True, eq=False)
 class _Entry:
@@ -32,6 +51,10 @@ class _Entry:
     is_reader: bool
     offered: Grant | None = None
     woken: asyncio.Future[None] | None = None
+    context: object = field(default_factory=lambda: _CONTEXT.get()[0])
+
+    def belongs_to(self, user: object) -> bool:
+        return self.user is not None and self.user() is user and self.context is _CONTEXT.get()[0]
 
     def wake(self) -> None:
         if self.woken is not None:
@@ -80,7 +103,7 @@ class LocalHold:
     ) -> None:
         self._locks, self._name = locks, name
         lock, user = locks.setdefault(name, LocalLock()), caller()
-        if any(each.user is not None and each.user() is user for each in lock.holders):
+        if any(each.belongs_to(user) for each in lock.holders):
             kind = "task" if asyncio.isfuture(user) else "thread"
             raise RuntimeError(f"this {kind} already holds the {description}; it is not reentrant")
         self._lock, self._entry = lock, _Entry(weakref.ref(user), is_reader)

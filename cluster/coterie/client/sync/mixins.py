@@ -19,6 +19,7 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client, connection_of
 from coterie.client.jobs import Job
 from coterie.client.leases.held import Acquirable, Use, leave_own, loss_of
+from coterie.client.leases.local_locks import identify_context
 from coterie.client.session import Session
 from coterie.client.sync.portal import (
     Closing,
@@ -149,6 +150,7 @@ class AcquirableMixin(Handle):
 
     def __enter__(self) -> Self:
         statement = statement_of(self)
+        identify_context()
         use = self._portal.run(Use.acquire(self._inner), undo=Use.undo, statement=statement)
         if statement is not None:
             set_exit_arguments(statement, use=use)
@@ -186,6 +188,7 @@ class AcquirableMixin(Handle):
             >>> lock.state
             'held'
         """
+        identify_context()
         return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
 
 
