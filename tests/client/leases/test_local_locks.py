@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from contextvars import copy_context
 
 import pytest
 
@@ -122,3 +125,76 @@ async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: 
                 lock.acquire()
 
     await asyncio.to_thread(twice)
+
+
+async def test_a_loss_cancels_all_readers_of_one_object(client: Client) -> None:
+    """They have the same token, which must not identify their uses."""
+    lock, inside = client.lock("prices", shared=True), []
+
+    async def read() -> None:
+        async with lock as own:
+            inside.append(own)
+            await asyncio.Event().wait()
+
+    readers = [asyncio.create_task(read()) for _ in range(3)]
+    await until(lambda: len(inside) == 3)
+    assert len(set(inside)) == 3
+    await client.revoke("prices")
+    errors = await asyncio.gather(*readers, return_exceptions=True)
+    assert [type(error) for error in errors] == [LockLost] * 3
+
+
+async def test_a_thread_releases_only_its_own_use_of_one_object(served: ServedNode) -> None:
+    """A reader stays inside while another one comes and goes."""
+
+    def read() -> None:
+        with SyncClient(served.endpoint) as client, ThreadPoolExecutor(1) as other:
+            lock = client.lock("prices", shared=True)
+
+            def visit() -> None:
+                with lock:
+                    pass
+
+            with lock:
+                for _ in range(2):
+                    other.submit(visit).result()
+                    with client.session() as writer, pytest.raises(LockHeld):
+                        writer.lock("prices", wait=0.3).acquire()
+                    assert lock.check()
+            assert not lock.show().holders
+
+    await asyncio.to_thread(read)
+
+
+async def test_a_refusal_behind_a_waiting_task_names_the_holder(
+    served: ServedNode, client: Client
+) -> None:
+    """The first task of the session only waits, so it is not the holder."""
+    async with client.session() as other, other.lock("prices", note="import") as held:
+        first = asyncio.create_task(client.lock("prices").acquire())
+        await until(lambda: served.node.parked)
+        with pytest.raises(LockHeld, match=f"held by session {other.id}") as caught:
+            await client.lock("prices", wait=0).acquire()
+        refusal = caught.value
+        assert (refusal.holder, refusal.holder_token) == (other.id, held.token)
+        assert refusal.holder_note == "import"
+    await first
+
+
+async def test_a_reused_thread_waits_for_the_lock_of_its_earlier_call(served: ServedNode) -> None:
+    """Web frameworks enter and leave a `with` block in pool threads, with a context for each call."""
+
+    def serve() -> None:
+        with SyncClient(served.endpoint) as client:
+            lock = client.lock("prices", wait=0)
+            # The program has used a lock at its start.
+            with lock:
+                pass
+            with ExitStack() as request:
+                copy_context().run(request.enter_context, lock)
+                second = copy_context()
+                second.run(request.enter_context, client.lock("rates"))
+                with pytest.raises(LockHeld):
+                    second.run(lock.acquire)
+
+    await asyncio.to_thread(serve)
