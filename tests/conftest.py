@@ -27,12 +27,17 @@ LEFTOVER_GRACE_S = 5.0
 LONG = re.compile(
     r"""tests/(
         integration/(?!test_(kills|releases|ttl)\.py)(?=.*test_)
+        | cli/run/test_work
+        | client/workers/test_stopping
         | dashboard/test_(browser|files)
         | deploy/test_(cut|dockerfile|kubernetes)
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
-        | jepsen/test_(go_programs|runner|smoke|spin|stock|testbed|zoo)
+        | jepsen/test_(checkers_reference|go_programs|runner|smoke|spin|stock|testbed|workloads|zoo)
+        | launcher/test_guard
+        | replication/test_starved
+        | simulation/test_multilocks_workload
         | test_installing
         | testing/test_plugin
     )""",
@@ -115,6 +120,9 @@ def pytest_collection_finish() -> None:
     """Exclude all existing objects from garbage collection, which runs after each test."""
     gc.collect()
     gc.freeze()
+    # The import of readline sets it behind `os.environ`, and the command line would wrap its tables.
+    os.environ.pop("COLUMNS", None)
+    os.unsetenv("COLUMNS")
 
 
 @pytest.fixture

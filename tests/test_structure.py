@@ -7,6 +7,7 @@ that is only cut in two, meets the number and misses the purpose.
 from __future__ import annotations
 
 import ast
+import gc
 import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -48,11 +49,13 @@ def sources(*folders: Path) -> dict[Path, ast.Module]:
         for folder in folders
         for path in sorted(folder.rglob("*.py"))
     }
-    return {
-        path: ast.parse(text)
-        for path, text in texts.items()
-        if "do not edit" not in text.partition("\n")[0]
-    }
+    trees = {}
+    for path, text in texts.items():
+        if "do not edit" not in text.partition("\n")[0]:
+            trees[path] = ast.parse(text)
+            # The trees stay, and would make each garbage collection slower.
+            gc.freeze()
+    return trees
 
 
 def test_no_class_is_too_long() -> None:

@@ -938,6 +938,7 @@ async def test_a_request_after_a_closed_side_does_not_wait(api: Api) -> None:
     await api.until_queued("orders", 0)
 
 
+@pytest.mark.long
 @pytest.mark.both_loops
 async def test_idle_connections_are_closed(make_api: MakeApi) -> None:
     """But not those with waiting requests."""

@@ -85,6 +85,7 @@ def ports() -> Iterator[list[int]]:
         yield claimed_ports(2, claims)
 
 
+@pytest.mark.long
 async def test_a_node_with_these_certificates(folder: Path, ports: list[int]) -> None:
     """It serves clients with a certificate, and loads renewed files when it gets SIGHUP."""
     make("node", "n1")

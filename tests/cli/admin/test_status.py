@@ -208,6 +208,7 @@ class TestCommand:
                 assert (code, "n2 and n3 have no connection" in out) == (1, True), out
                 assert "coterie members update" in out
 
+    @pytest.mark.long
     async def test_init_reports_the_founding_if_the_founder_fails_after_it(
         self, tmp_path: Path
     ) -> None:

@@ -148,7 +148,9 @@ class TestForms:
         self, shell: Shell, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """And only without NO_COLOR."""
-        monkeypatch.setattr("coterie.cli.support.rendering.sys", SimpleNamespace(stdout=Terminal()))
+        monkeypatch.setattr(
+            "coterie.cli.support.rendering.sys", SimpleNamespace(stdout=Terminal(), maxsize=999)
+        )
         assert "\x1b[1mNAME" in shell.run("locks", "list", terminal=True).out
         shell.variables["NO_COLOR"] = "1"
         assert "\x1b" not in shell.run("locks", "list", terminal=True).out
