@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import termios
+import textwrap
 import tty
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
@@ -25,7 +26,7 @@ from coterie.cli.support.options import (
     setting,
     tls_context,
 )
-from coterie.cli.support.rendering import cell_of, heading_of, styled, table
+from coterie.cli.support.rendering import cell_of, heading_of, styled, table, terminal_width
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
@@ -268,7 +269,7 @@ def render(shown: Mapping[str, Any]) -> str:
     parts = [f"{head}, commit {shown['commit']} (source: {shown['node']})", _table(shown["nodes"])]
     if shown["state"]:
         counts = (f"{name.replace('_', ' ')} {count}" for name, count in shown["state"].items())
-        parts.append(", ".join(counts))
+        parts.append(textwrap.fill(", ".join(counts), terminal_width()))
     parts.extend(_table(shown[name]) for name in ("tubes", "locks") if shown[name])
     return "\n\n".join(parts)
 

@@ -79,15 +79,15 @@ def table(head: Iterable[str], rows: Iterable[Sequence[object]]) -> str:
     return "\n".join((styled(first, bold=True), *rest))
 
 
-def _terminal_width() -> int:
-    # In a pipe, a row stays one line, for grep.
+def terminal_width() -> int:
+    """Return the number of columns; unlimited in a pipe, where a row stays one line for grep."""
     return shutil.get_terminal_size((sys.maxsize, 0)).columns
 
 
 def _column_widths(columns: Sequence[Sequence[str]]) -> list[int] | None:
     """Narrow the widest columns until the table fits; return None if it cannot."""
     widths = [max(map(len, column)) for column in columns]
-    excess = sum(widths) + 2 * (len(widths) - 1) - _terminal_width()
+    excess = sum(widths) + 2 * (len(widths) - 1) - terminal_width()
     if excess <= 0 or len(columns[0]) == 1:
         return widths
     words = (max(map(len, " ".join(column).split()), default=1) for column in columns)
@@ -112,7 +112,7 @@ def _row(cells: Sequence[str], widths: Sequence[int]) -> str:
 def _fields(fields: Sequence[tuple[str, str]]) -> str:
     """Return the values beside their bold names."""
     indent = max((len(name) for name, _ in fields), default=0) + 3
-    width = max(_terminal_width() - indent, WORD_WIDTH_MAX)
+    width = max(terminal_width() - indent, WORD_WIDTH_MAX)
     return "\n".join(
         styled(f"{name}:".ljust(indent - 2) if name else " " * (indent - 2), bold=True)
         + "  "
