@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 from coterie.cli.admin.serve import command
+from coterie.client.rpc import operations
 from tests.deploy.files import DEPLOY, ROOT, SECRET, dockerfile, image_environ, node_of
 
 
@@ -84,9 +85,7 @@ def test_the_health_check_is_a_valid_route() -> None:
     program = json.loads(check[check.index("CMD") + 3 :])
     assert program[0] == "python" and "http{s}://127.0.0.1:7101/readyz" in program[2]
     compile(program[2], "healthcheck", "exec")
-    assert 'path="/readyz"' in (ROOT / "cluster/coterie/gateway/routes/health.py").read_text(
-        encoding="utf-8"
-    )
+    assert operations.get_readiness.path == "/readyz"
 
 
 def test_copied_files_exist() -> None:

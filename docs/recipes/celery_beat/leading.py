@@ -6,11 +6,12 @@ adds this folder to the path; the command `celery` finds only installed modules.
 
 import os
 import socket
+from contextlib import suppress
 
 from celery.beat import Scheduler
 from celery.utils.log import get_logger
 
-from coterie import CoterieError, LockHeld, SyncClient
+from coterie import CoterieError, LockHeld, LockLost, SyncClient
 
 GROUP = "celery beat"
 TTL = os.environ.get("BEAT_TTL", "10s")
@@ -35,6 +36,9 @@ class LeadingScheduler(Scheduler):
         """Send a due entry if this process is the leader, and return the pause in seconds."""
         if self._leadership is not None and self._leadership.state == "lost":
             log.warning("lost the leadership")
+            # A revoked leadership must be released, too.
+            with suppress(LockLost):
+                self._leadership.release()
             self._leadership = None
         if self._leadership is None:
             try:

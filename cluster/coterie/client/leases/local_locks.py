@@ -105,7 +105,10 @@ class LocalHold:
         lock, user = locks.setdefault(name, LocalLock()), caller()
         if any(each.belongs_to(user) for each in lock.holders):
             kind = "task" if asyncio.isfuture(user) else "thread"
-            raise RuntimeError(f"this {kind} already holds the {description}; it is not reentrant")
+            raise RuntimeError(
+                f"this {kind} already holds the {description}; it is not reentrant, so release it "
+                "first, also if it was lost"
+            )
         self._lock, self._entry = lock, _Entry(weakref.ref(user), is_reader)
         self.joined: Grant | None = None
         lock.queue.append(self._entry)
