@@ -11,8 +11,8 @@ import click
 
 from coterie.api.schema.durations import MS_MAX, roughly
 from coterie.cli.support.options import echo_err
+from coterie.cli.support.session_names import id_with_name
 from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
-from coterie.cli.support.waiting import with_name
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
 from coterie.errors import Definite, Indefinite
@@ -67,7 +67,7 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     echo_err(f"{command}: revoked; ends within {roughly(status['ends_within_ms'])}, or when")
     for holder in holders[:LISTED_MAX]:
         what = "is closed" if kind == "session" else f"releases token {holder['token']}"
-        echo_err(f"  session {with_name(client, holder['session'])} {what}")
+        echo_err(f"  session {id_with_name(client, holder['session'])} {what}")
     if len(holders) > LISTED_MAX:
         echo_err(f"  … and {len(holders) - LISTED_MAX} more")
     # With the same key, the cluster reports on the same grants.

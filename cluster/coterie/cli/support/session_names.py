@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.cli.support.rendering import PAYLOAD_FIELDS
+from coterie.cli.support.rendering import PAYLOAD_FIELDS, cell
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
@@ -48,3 +48,12 @@ def _places(value: object) -> Iterator[tuple[dict[str, Any], str]]:
 def name_or_id(item: dict[str, Any], field: str) -> str | None:
     """Return the name of the session in a field, or else its id."""
     return item.get(f"{field}_name") or item.get(field)
+
+
+def id_with_name(client: BlockingClient, session: str) -> str:
+    """Return the id of a session, and its name if the user may read it."""
+    with suppress(CoterieError):
+        view = client.call(operations.get_session(session, entries=1)).body
+        if view["name"]:
+            return f"{session} ({cell(view['name'], 200)})"
+    return session

@@ -12,6 +12,7 @@ import click
 
 from coterie.cli.support.options import blocking_client, echo_err
 from coterie.cli.support.rendering import cell
+from coterie.cli.support.session_names import id_with_name
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError, Refused
 
@@ -78,13 +79,4 @@ def _describe(client: BlockingClient, waiter: Mapping[str, Any]) -> str:
 
 def _held_by(client: BlockingClient, sessions: list[str]) -> str:
     more = f" and {len(sessions) - 1} more" if len(sessions) > 1 else ""
-    return f", held by session {with_name(client, sessions[0])}{more}" if sessions else ""
-
-
-def with_name(client: BlockingClient, session: str) -> str:
-    """Return the id of a session, and its name if the user may read it."""
-    with contextlib.suppress(CoterieError):
-        view = client.call(operations.get_session(session, entries=1)).body
-        if view["name"]:
-            return f"{session} ({cell(view['name'], 200)})"
-    return session
+    return f", held by session {id_with_name(client, sessions[0])}{more}" if sessions else ""
