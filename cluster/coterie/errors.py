@@ -6,6 +6,8 @@ Every error states whether the operation certainly did not happen.
     ├── Definite                it did not happen; it is safe to repeat it
     │   ├── NoLeader            there is no leader, or it is unreachable
     │   ├── Overloaded          a queue is full; try again after a pause
+    │   │   ├── ShareExceeded   this principal has its share of something; others are not affected
+    │   │   └── RateLimited     this principal sends more requests than its roles allow
     │   ├── MemoryFull          the memory of a node is nearly full; delete something
     │   ├── DiskFull            the disk of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
@@ -79,6 +81,18 @@ class Overloaded(Definite):
     """The node has too many requests in progress."""
 
     code = "overloaded"
+
+
+class ShareExceeded(Overloaded):
+    """This principal uses as much of something as remains for all others."""
+
+    code = "share_exceeded"
+
+
+class RateLimited(Overloaded):
+    """This principal sends more requests than its roles allow."""
+
+    code = "rate_limited"
 
 
 class MemoryFull(Definite):

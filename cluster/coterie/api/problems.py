@@ -68,6 +68,8 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
     "too_large": ProblemType(413, "The body is too large", False, True),
     "unsupported_media_type": ProblemType(415, "Unsupported media type", False, True),
     "expectation_failed": ProblemType(417, "Unsupported expectation", False, True),
+    "share_exceeded": ProblemType(429, "The client has used up its share", True, True, 1),
+    "rate_limited": ProblemType(429, "The client sends too many requests", True, True, 1),
     "head_too_large": ProblemType(431, "The request header is too large", False, True),
     "internal": ProblemType(500, "Internal error", True, False),
     "not_supported": ProblemType(

@@ -201,6 +201,7 @@ class Exchange(ABC):
             timeout_ms=self._context.request_timeout_ms,
             key=key,
             fingerprint=fingerprint,
+            principal=self._principal.name if self._context.principals.is_on else "",
         )
 
     def _read(self, request: ParsedRequest) -> None:

@@ -55,6 +55,7 @@ class NodeApi(Protocol):
         key: str | None = None,
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
+        principal: str = "",
     ) -> int:
         """Submit a command; return a handle for `abandon`.
 
@@ -63,6 +64,7 @@ class NodeApi(Protocol):
                 added.
             key, fingerprint: the client's Idempotency-Key and the digest of the request.
             waits_for_leader: wait for a leader until the timeout; otherwise only for a few seconds.
+            principal: name of the client, whose shares it uses; empty if access control is off.
 
         Raises:
             Overloaded, ShuttingDown, Refused: the command was not accepted, and certainly does not

@@ -263,10 +263,11 @@ class Node:
         key: str | None = None,
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
+        principal: str = "",
     ) -> int:
         self.health.check(command)
         return self.requests.submit(
-            command, on_reply, timeout_ms, key, fingerprint, waits_for_leader
+            command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
         )
 
     def issue(self, command: Command, on_reply: OnReply = ignore_reply) -> None:

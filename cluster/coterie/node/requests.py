@@ -86,6 +86,7 @@ class Requests:
         key: str | None,
         fingerprint: bytes | None,
         waits_for_leader: bool,
+        principal: str,
     ) -> int:
         """Accept a command, and return its number; see `NodeApi.submit`."""
         pending = self.pending
@@ -114,7 +115,9 @@ class Requests:
             )
         seq, now = pending.next_seq(), self._clock()
         applied = 0 if key is None else self._replica.machine.index
-        encoded = ForwardedRequest(seq, body, key, fingerprint, applied, work=command.work)
+        encoded = ForwardedRequest(
+            seq, body, key, fingerprint, applied, False, command.work, principal
+        )
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader))
         if not self._new and (self._engine.can_take_entry or not self._engine.is_leader):

@@ -95,6 +95,7 @@ class LocalNode:
         key: str | None = None,
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
+        principal: str = "",
     ) -> int:
         if self.refuse_with is not None:
             raise self.refuse_with

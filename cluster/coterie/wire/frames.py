@@ -153,7 +153,8 @@ class ForwardedRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An encoded command that is sent to the leader (see `LogRequest`).
 
     applied: see `LogRequest`; 0 without a key. internal: submitted by the node itself; a leader
-    accepts it even if clients have filled its queue. work: see `Command`.
+    accepts it even if clients have filled its queue. work: see `Command`. principal: name of the
+    client; empty if access control is off.
     """
 
     seq: Count
@@ -163,6 +164,7 @@ class ForwardedRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     applied: Count = 0
     internal: bool = False
     work: Count = 1
+    principal: Text = ""
 
 
 class Forward(PeerMessage, frozen=True, tag=20):

@@ -43,6 +43,7 @@ from coterie.errors import (
     CoterieError,
     Definite,
     Indefinite,
+    Overloaded,
     Refused,
     Timeout,
     WrongCluster,
@@ -338,7 +339,8 @@ class Call:
             return self._succeeded(sent, status, headers, body, now_ms)
         problem = problem_in(body)
         error = error_of(status, problem, sent.endpoint)
-        if problem is None or (status in {408, 502, 503, 504} and error.retryable):
+        is_busy = status in {408, 502, 503, 504} or isinstance(error, Overloaded)
+        if problem is None or (is_busy and error.retryable):
             return self._retry(sent, error, _retry_after_ms(headers), now_ms)
         if isinstance(error, IdempotencyKeyReused) and self._has_two_bodies:
             # An attempt with the other body has an outcome, or is still in the queue.

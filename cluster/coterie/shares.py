@@ -1,0 +1,164 @@
+"""Fair shares: one rule for everything that clients share, and turns for everything that they wait for.
+
+**An owner may take at most as much of a pool as remains for the others.** One owner gets half of it, and
+n owners that all want more get 1/(n+1) each, so there is always room for one more.
+Source: Choudhury & Hahne, "Dynamic queue length thresholds for shared-memory packet switches" (1998).
+
+An owner is one of these texts:
+
+- the name of a principal. `ROOT` also has a reserve beyond the limit.
+- `stranger(address)`, for a client without a valid token. All of them share a small allowance, which
+  their addresses divide by the same rule.
+- `EVERYBODY`, if access control is off. It may take the whole pool.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from heapq import heappop, heappush
+from ipaddress import IPv6Address
+from itertools import count
+from typing import Final, Generic, TypeVar
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+
+EVERYBODY: Final = ""
+ROOT: Final = "root"
+STRANGERS: Final = "\0"
+"""The owners of clients without a token begin with this character, which no name contains."""
+
+_ALLOWANCE_PART: Final = 16
+"""The allowance of strangers and the reserve of root are this part of a pool."""
+
+
+def stranger(host: str) -> str:
+    """Return the owner of a client without a token, given its IP address.
+
+    One machine usually has a whole /64 network of IPv6, so that counts as one address.
+    """
+    if ":" in host:
+        address = IPv6Address(host)
+        host = str(address.ipv4_mapped or IPv6Address(int(address) >> 64 << 64))
+    return STRANGERS + host
+
+
+def is_stranger(owner: str) -> bool:
+    """Return whether an owner is a client without a token."""
+    return owner.startswith(STRANGERS)
+
+
+def share(used: int, free: int) -> int:
+    """Return how much an owner may have of a pool, given what it has now and what is free."""
+    return (used + free) // 2
+
+
+class Pool:
+    """How much each owner uses of something that is limited.
+
+    Attributes:
+        total: the sum of all owners.
+        used: by owner, without those that use nothing.
+        of_strangers: the sum of all clients without a token.
+    """
+
+    __slots__ = ("limit", "of_strangers", "total", "used")
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.total = self.of_strangers = 0
+        self.used: dict[str, int] = {}
+
+    @property
+    def allowance(self) -> int:
+        """The limit of all strangers together, and the reserve of root."""
+        return max(self.limit // _ALLOWANCE_PART, 1)
+
+    def limit_of(self, owner: str) -> int:
+        """Return how much an owner may have now. It changes with the use of the others."""
+        used, free = self.used.get(owner, 0), self.limit - self.total
+        if owner == EVERYBODY:
+            return used + free
+        if owner == ROOT:
+            return max(share(used, free), self.allowance)
+        if owner[0] == STRANGERS:
+            free = min(free, self.allowance - self.of_strangers)
+        return max(share(used, free), 0)
+
+    def take(self, owner: str, amount: int = 1) -> bool:
+        """Add to the use of an owner if the rule allows it; return whether it does.
+
+        An owner that has nothing may take any amount while something is free, so that a single large
+        request is not refused for ever.
+        """
+        used, total = self.used.get(owner, 0), self.total
+        if owner and owner[0] != STRANGERS and total + total + amount + amount <= self.limit:
+            # The rule holds for any principal while the pool is half empty. Most requests end here.
+            self.used[owner] = used + amount
+            self.total = total + amount
+            return True
+        is_first = not used and total < self.limit and not self._is_allowance_used(owner)
+        if not is_first and used + amount > self.limit_of(owner):
+            return False
+        self.add(owner, amount)
+        return True
+
+    def add(self, owner: str, amount: int) -> None:
+        """Change the use of an owner, whatever the rule says. A negative amount gives something back."""
+        self.total += amount
+        if used := self.used.get(owner, 0) + amount:
+            self.used[owner] = used
+        else:
+            self.used.pop(owner, None)
+        if owner and owner[0] == STRANGERS:
+            self.of_strangers += amount
+
+    def _is_allowance_used(self, owner: str) -> bool:
+        return is_stranger(owner) and self.of_strangers >= self.allowance
+
+
+class Turns(Generic[K, V]):
+    """A queue in which owners take turns, so that each gets the same time, however much it adds.
+
+    Take an item with `pop`, process it, and report its cost with `done`. Until then, its owner has no
+    turn. Source: Goyal et al., "Start-time fair queueing" (1996).
+    """
+
+    __slots__ = ("_heap", "_now", "_order", "_queues")
+
+    def __init__(self) -> None:
+        self._queues: dict[str, OrderedDict[K, V]] = {}
+        # The owners that wait for a turn, by the cost at which it begins.
+        self._heap: list[tuple[float, int, str]] = []
+        self._order = count()
+        self._now = 0.0
+
+    def __len__(self) -> int:
+        return sum(map(len, self._queues.values()))
+
+    def add(self, owner: str, key: K, value: V) -> None:
+        """Add an item after the others of its owner. An item with the same key keeps its position."""
+        queue = self._queues.get(owner)
+        if queue is None:
+            queue = self._queues[owner] = OrderedDict()
+            heappush(self._heap, (self._now, next(self._order), owner))
+        queue[key] = value
+
+    def discard(self, owner: str, key: K) -> None:
+        """Remove an item, if it is in the queue."""
+        if owner in self._queues:
+            self._queues[owner].pop(key, None)
+
+    def pop(self) -> tuple[str, K, V] | None:
+        """Remove and return the next item with its owner; None if no owner can have a turn."""
+        while self._heap:
+            self._now, _, owner = heappop(self._heap)
+            if queue := self._queues[owner]:
+                return owner, *queue.popitem(last=False)
+            del self._queues[owner]
+        return None
+
+    def done(self, owner: str, cost: float) -> None:
+        """End the turn of an owner. Its next one begins when the others have had the same cost."""
+        heappush(self._heap, (self._now + cost, next(self._order), owner))
