@@ -204,6 +204,7 @@ nav:
           - coterie upgrade: reference/cli/upgrade.md
           - coterie watch: reference/cli/watch.md
           - coterie whoami: reference/cli/whoami.md
+          - coterie usage: reference/cli/usage.md
       - HTTP API: reference/http.md
       - openapi.md
       - Channel protocol: reference/channel.md

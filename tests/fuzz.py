@@ -30,6 +30,7 @@ from coterie.gateway.channel import messages as items
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router
+from coterie.gateway.operations.usage import Usage
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.machine.machine import Machine
 from coterie.net.websocket import BadMessage, FrameReader
@@ -63,7 +64,7 @@ def api(data: bytes) -> None:
                 command = route.seal(command, "")
             assert type(commands.decode(commands.encode(command))) is type(command)
         elif isinstance(route, Read):
-            replies.encode(route.view(ReadContext(MACHINE, 0, PASSES), request), is_cbor)
+            replies.encode(route.view(ReadContext(MACHINE, 0, PASSES, Usage()), request), is_cbor)
     except replies.Problem as problem:
         problem.response(is_cbor)
 

@@ -180,6 +180,7 @@ class App:
             node,
             GatewaySettings(
                 requests_max=config.requests_max,
+                memory_max=memory_max,
                 request_timeout_ms=config.request_timeout_ms,
                 hosts=_hosts(config),
                 room_keys=_room_keys(config, self._secrets),

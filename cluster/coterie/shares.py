@@ -15,13 +15,12 @@ An owner is one of these texts:
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable
 from heapq import heappop, heappush
 from ipaddress import IPv6Address
 from itertools import count
 from typing import Final, Generic, TypeVar
 
-K = TypeVar("K", bound=Hashable)
+K = TypeVar("K")
 V = TypeVar("V")
 
 EVERYBODY: Final = ""
@@ -46,7 +45,7 @@ def stranger(host: str) -> str:
 
 def is_stranger(owner: str) -> bool:
     """Return whether an owner is a client without a token."""
-    return owner.startswith(STRANGERS)
+    return STRANGERS in owner
 
 
 def share(used: int, free: int) -> int:
@@ -61,13 +60,14 @@ class Pool:
         total: the sum of all owners.
         used: by owner, without those that use nothing.
         of_strangers: the sum of all clients without a token.
+        refused: how often `take` has returned False.
     """
 
-    __slots__ = ("limit", "of_strangers", "total", "used")
+    __slots__ = ("limit", "of_strangers", "refused", "total", "used")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self.total = self.of_strangers = 0
+        self.total = self.of_strangers = self.refused = 0
         self.used: dict[str, int] = {}
 
     @property
@@ -82,26 +82,35 @@ class Pool:
             return used + free
         if owner == ROOT:
             return max(share(used, free), self.allowance)
-        if owner[0] == STRANGERS:
+        if is_stranger(owner):
             free = min(free, self.allowance - self.of_strangers)
         return max(share(used, free), 0)
 
-    def take(self, owner: str, amount: int = 1) -> bool:
-        """Add to the use of an owner if the rule allows it; return whether it does.
+    def has_room(self, owner: str, amount: int = 1) -> bool:
+        """Return whether an owner may take more.
 
         An owner that has nothing may take any amount while something is free, so that a single large
         request is not refused for ever.
         """
-        used, total = self.used.get(owner, 0), self.total
-        if owner and owner[0] != STRANGERS and total + total + amount + amount <= self.limit:
-            # The rule holds for any principal while the pool is half empty. Most requests end here.
-            self.used[owner] = used + amount
-            self.total = total + amount
+        used = self.used.get(owner, 0)
+        if used + amount <= self.limit_of(owner):
             return True
-        is_first = not used and total < self.limit and not self._is_allowance_used(owner)
-        if not is_first and used + amount > self.limit_of(owner):
+        if is_stranger(owner) and self.of_strangers >= self.allowance:
             return False
-        self.add(owner, amount)
+        return not used and self.total < self.limit
+
+    def take(self, owner: str, amount: int = 1) -> bool:
+        """Add to the use of an owner if it has room; return whether it has."""
+        total = self.total + amount
+        # While half of the pool is free, only strangers can exceed their share. Most requests end here.
+        if total + total <= self.limit and STRANGERS not in owner:
+            self.used[owner] = self.used.get(owner, 0) + amount
+            self.total = total
+        elif self.has_room(owner, amount):
+            self.add(owner, amount)
+        else:
+            self.refused += 1
+            return False
         return True
 
     def add(self, owner: str, amount: int) -> None:
@@ -111,11 +120,8 @@ class Pool:
             self.used[owner] = used
         else:
             self.used.pop(owner, None)
-        if owner and owner[0] == STRANGERS:
+        if STRANGERS in owner:
             self.of_strangers += amount
-
-    def _is_allowance_used(self, owner: str) -> bool:
-        return is_stranger(owner) and self.of_strangers >= self.allowance
 
 
 class Turns(Generic[K, V]):

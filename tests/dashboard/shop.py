@@ -31,6 +31,7 @@ PAGES = {
     "tokens": "Tokens",
     "roles": "Roles",
     "quotas": "Quotas",
+    "usage": "Usage",
 }
 """The address of every page, with its heading."""
 

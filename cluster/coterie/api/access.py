@@ -22,7 +22,7 @@ from msgspec import Meta
 from coterie.api import limits
 from coterie.api.schema.base import Command, NotFound, Outcome, QueueFull, Verb
 from coterie.api.schema.fields import Name, WallMs
-from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, read, write
+from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Query, parse_switch, read, write
 
 ROLES_MAX = {2: 10_000}
 TOKENS_MAX = {2: 100_000}
@@ -65,6 +65,18 @@ class SetRole(Command, frozen=True, tag=170):
 
     role: Name
     rights: Rights
+    rate: (
+        Annotated[
+            int,
+            Meta(
+                ge=1,
+                le=1_000_000_000,
+                description="requests per second that each principal with this role may send to each "
+                "node, without keepalives and releases; default: no limit",
+            ),
+        ]
+        | None
+    ) = None
 
     def texts_inside(self) -> Iterable[str]:
         return self.rights
@@ -146,6 +158,7 @@ class RoleSet(Outcome, frozen=True, tag=170):
 
     role: str
     rights: tuple[str, ...]
+    rate: int | None = None
 
 
 class RoleDeleted(Outcome, frozen=True, tag=171):
@@ -232,10 +245,11 @@ class QuotaNotFound(NotFound, frozen=True, tag=178):
 
 
 class RoleView(msgspec.Struct, frozen=True):
-    """A role and its rights."""
+    """A role and its rights. `rate`: requests per second, or null."""
 
     role: str
     rights: tuple[str, ...]
+    rate: int | None = None
 
 
 class RolePage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -284,6 +298,39 @@ class PrincipalView(msgspec.Struct, frozen=True):
     rights: tuple[str, ...]
 
 
+class ShareView(msgspec.Struct, frozen=True):
+    """How much of a pool a principal uses. `limit` changes with the use of the others.
+
+    For clients without a valid token, `principal` is empty, and `address` is set.
+    """
+
+    pool: str
+    principal: str
+    address: str | None
+    used: int
+    limit: int
+
+
+class UsageView(msgspec.Struct, frozen=True):
+    """The shares at one node; only the pool `memory-bytes` is the same at all nodes.
+
+    `rate`: requests per second that the client may send to each node, or null.
+    """
+
+    node: str
+    rate: int | None
+    shares: list[ShareView]
+
+
+SHARES_SHOWN_MAX: Final = 20
+_ALL: Final = Query(
+    "all",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    f'the {SHARES_SHOWN_MAX} largest users of each pool instead of your own shares; needs "read cluster"',
+)
+
 OPERATIONS = (
     write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull),
     write("DELETE /v1/roles/{role}", DeleteRole, RoleDeleted, RoleNotFound),
@@ -304,4 +351,10 @@ OPERATIONS = (
         summary="List the quotas, and how much of them is used.",
     ),
     read("GET /v1/whoami", PrincipalView, summary="Show who you are, and your rights."),
+    read(
+        "GET /v1/usage",
+        UsageView,
+        query=(_ALL,),
+        summary="Show how much of a node's capacity you use, and your limits.",
+    ),
 )

@@ -29,7 +29,7 @@ MESSAGE_BYTES_MAX: Final = 1152 * 1024
 """Limits of one message from a client. There is room for the largest body of the API."""
 
 UNIDENTIFIED_CBOR_BYTES_MAX: Final = 16 * 1024
-"""Limit of a CBOR message until an operation has had a valid token, if access control is on. Unlike JSON
+"""Limit of a CBOR message until the handshake or an operation has had a valid token, if access control is on. Unlike JSON
 bodies, these are decoded before the token is checked, which can take most of a second per megabyte."""
 
 TEXT_LENGTH_MAX: Final = 8192

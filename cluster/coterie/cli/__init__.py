@@ -40,6 +40,7 @@ SECTIONS: dict[str, tuple[str, ...]] = {
         "members",
         "certs",
         "whoami",
+        "usage",
         "tokens",
         "roles",
         "quotas",

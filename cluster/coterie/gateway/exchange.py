@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from coterie.api.batch import Batch
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
@@ -24,6 +25,7 @@ from coterie.gateway.auth.access import Need, check
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.operations.context import Context
+from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.route import (
     Lane,
@@ -39,10 +41,14 @@ from coterie.gateway.replies import Problem, Response
 from coterie.machine.undo import undo
 from coterie.net.http import Connection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
+from coterie.shares import Pool
 from coterie.telemetry import logs
 
 ABANDONED_STATUS: Final = 499
 """Status in the metrics if the client disconnects before the response."""
+
+LARGE_BYTES: Final = 2 * 1024
+"""With access control, the bytes of larger requests count for their owner."""
 
 _ANONYMOUS_PATH_MAX: Final = 100
 """Length of a path in the audit log if the client has no valid token."""
@@ -60,10 +66,12 @@ class Exchange(ABC):
 
     Attributes:
         is_abandoned: the client does not wait for the response any more.
+        owner: whose shares it uses; see `coterie.shares`.
         waits: the client accepts a delay of the response.
     """
 
     __slots__ = (
+        "_bytes",
         "_context",
         "_handle",
         "_head",
@@ -81,6 +89,7 @@ class Exchange(ABC):
         "_task",
         "connection",
         "is_abandoned",
+        "owner",
         "waits",
     )
 
@@ -94,6 +103,7 @@ class Exchange(ABC):
         target: Target | None = None,
     ):
         self.connection = connection
+        self.owner = connection.owner
         self.waits = self.is_abandoned = False
         self._context = context
         self._route = route
@@ -105,7 +115,9 @@ class Exchange(ABC):
             context.principals.is_on or b"authorization" in head.fields
         )
         self._started = context.clock()
-        self._lane: Lane | None = None
+        # What it has taken from the pools of its owner.
+        self._lane: Pool | None = None
+        self._bytes: tuple[str, int] | None = None
         self._task: asyncio.Task[None] | None = None
         # Of a write.
         self._handle: int | None = None
@@ -123,6 +135,19 @@ class Exchange(ABC):
         return None if self._read_request is None else self._head.path
 
     # ---- the request
+
+    def count_bytes(self, size: int) -> bool:
+        """Count a large request until it ends; or refuse it, and return False."""
+        pool = self._context.admission.bytes
+        if not pool.take(self.owner, size):
+            self.refuse(refusal(pool, self.owner, "bytes of requests in progress"))
+            return False
+        self._bytes = self.owner, size
+        return True
+
+    def refuse(self, problem: Problem) -> None:
+        """Respond with a problem instead of starting."""
+        self._finish(self._refusal(problem))
 
     def start(
         self, body: bytes, content_type: str | None, key: str | None, *, is_current: bool = False
@@ -151,10 +176,12 @@ class Exchange(ABC):
     async def _catch_up(self, body: bytes, content_type: str | None, key: str | None) -> None:
         """Start again when this node has applied all earlier writes."""
         try:
+            self._enter(Lane.ORDINARY)
             await wait_for_reply(self._when_current, self._context.loop)
         except Problem as problem:
-            self._finish(self._refusal(problem))
+            self.refuse(problem)
         else:
+            self._leave()
             self.start(body, content_type, key, is_current=True)
 
     def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
@@ -164,7 +191,9 @@ class Exchange(ABC):
         if self._is_guarded:
             access = context.node.machine.access
             self._principal = context.principals.find(access, authorization, self.connection.names)
-            self._on_identified()
+            if context.principals.is_on:
+                self.owner = self._principal.name
+                self._on_identified()
         value = route.body_reader.read(body, content_type)
         level = context.node.machine.level
         return ParsedRequest(names, value, query, authorization, self._principal, level)
@@ -176,7 +205,15 @@ class Exchange(ABC):
         """Check the rights of the client, and return the request as the client may make it."""
         if self._is_guarded and self._context.principals.is_on:
             request, self._needs = check(self._context.node.machine, self._route, request, command)
+            if request.principal.rate is not None:
+                self._count_rate(request.principal.rate, command)
         return request
+
+    def _count_rate(self, rate: int, command: Command | None) -> None:
+        """Count the request, or each command of a batch. Leases must not depend on the rate."""
+        commands = command.commands if isinstance(command, Batch) else (command,)
+        if number := sum(one is None or not (one.is_urgent or one.renews) for one in commands):
+            self._context.admission.count_rate(self.owner, rate, number, self._started)
 
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
         command, fingerprint = route.command(request), None
@@ -191,7 +228,9 @@ class Exchange(ABC):
             self._authorize(request, command)
         if getattr(command, "wait_ms", 0) > 0:
             self._begin_wait()
-        self._enter(Lane.WAIT if self.waits else route.lane)
+            self._enter(Lane.WAIT)
+        else:
+            self._enter(Lane.KEEPALIVE if command.is_urgent else route.lane)
         self._submit(command, key, fingerprint)
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
@@ -201,7 +240,7 @@ class Exchange(ABC):
             timeout_ms=self._context.request_timeout_ms,
             key=key,
             fingerprint=fingerprint,
-            principal=self._principal.name if self._context.principals.is_on else "",
+            principal=self.owner,
         )
 
     def _read(self, request: ParsedRequest) -> None:
@@ -240,8 +279,10 @@ class Exchange(ABC):
             )
 
     def _enter(self, lane: Lane) -> None:
-        self._context.admission.enter(lane)
-        self._lane = lane
+        pool = self._context.admission.lanes[lane]
+        if not pool.take(self.owner):
+            raise refusal(pool, self.owner, lane.contents)
+        self._lane = pool
 
     # ---- the response
 
@@ -270,9 +311,12 @@ class Exchange(ABC):
         self._finish(response, index)
 
     def _view(self, request: ParsedRequest) -> Response:
-        route, node, stale_ms = self._route, self._context.node, self._stale_ms
+        route, context, stale_ms = self._route, self._context, self._stale_ms
         assert isinstance(route, Read)
-        body = route.view(ReadContext(node.machine, node.now_ms(), self._context.passes), request)
+        state = ReadContext(
+            context.node.machine, context.node.now_ms(), context.passes, context.usage
+        )
+        body = route.view(state, request)
         fields = () if stale_ms is None else ((replies.STALE_HEADER, str(stale_ms)),)
         return Response(200, body, fields=fields)
 
@@ -338,12 +382,16 @@ class Exchange(ABC):
                 node.issue(command)
         if self._task is not None:
             self._task.cancel()
+        self._context.scheduler.cancel(self)
         self._count(ABANDONED_STATUS)
 
     def _count(self, status: int, index: int | None = None) -> None:
         """Count the request as ended, in its lane, the metrics and the logs."""
         route, head, context = self._route, self._head, self._context
         self._leave()
+        if self._bytes is not None:
+            (owner, size), self._bytes = self._bytes, None
+            context.admission.bytes.add(owner, -size)
         seconds = context.clock() - self._started
         context.route_metrics[route.method, route.path].done(status, seconds)
         if seconds >= context.slow_s and index is not None and not self.waits:
@@ -366,7 +414,7 @@ class Exchange(ABC):
 
     def _leave(self) -> None:
         if self._lane is not None:
-            self._context.admission.leave(self._lane)
+            self._lane.add(self.owner, -1)
             self._lane = None
 
     def _log(self, level: int, event: str, kind: str, **fields: object) -> None:
@@ -405,7 +453,7 @@ class Exchange(ABC):
                 await wait_for_reply(self._when_current, context.loop)
             self._leave()
             self._begin_wait()
-            watcher = context.hub.enter(route.wanted(request), after)
+            watcher = context.hub.enter(route.wanted(request), after, self.owner)
         except Exception as error:  # noqa: BLE001 - as above
             self._finish(self._refusal(error))
             return
@@ -443,9 +491,10 @@ class Exchange(ABC):
         context = self._context
         while True:
             watcher.woken.clear()
+            data = await self._chunk(watcher)
             if self.has_new_rights():
                 return NEW_RIGHTS
-            if data := watcher.chunk():
+            if data:
                 return data
             if context.hub.is_closing:
                 return GOODBYE
@@ -458,14 +507,23 @@ class Exchange(ABC):
                     return NO_LEADER
                 return watcher.heartbeat()
 
+    async def _chunk(self, watcher: Watcher) -> bytes:
+        """Return the next events. Principals take turns, because each may have hundreds of watchers."""
+        if watcher.is_current or not self.owner:
+            return watcher.chunk()
+        chunk: asyncio.Future[bytes] = self._context.loop.create_future()
+        self._context.scheduler.defer(self, lambda: chunk.set_result(watcher.chunk()))
+        try:
+            return await chunk
+        finally:
+            self._context.scheduler.cancel(self)
+
     def has_new_rights(self) -> bool:
         """Return whether the token of the request has other rights now, or is no longer valid."""
         if not self._is_guarded:
             return False
-        context, authorization = self._context, self._head.field(b"authorization")
         try:
-            access, names = context.node.machine.access, self.connection.names
-            now = context.principals.find(access, authorization, names)
+            now = self._context.principal_of(self._head, self.connection)
         except Problem:
             return True
         return now.rights != self._principal.rights

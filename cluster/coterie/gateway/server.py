@@ -19,17 +19,26 @@ from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.lanes import RequestLimits
-from coterie.gateway.operations.route import Route
+from coterie.gateway.operations.route import Lane, Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
+from coterie.gateway.operations.usage import ANONYMOUS, Usage
 from coterie.gateway.routes import batch, cluster, dashboard, explain, health, watch
 from coterie.gateway.routes import metrics as metric_values
 from coterie.gateway.web import HttpHandler
 from coterie.host import descriptors
 from coterie.host.clock import monotonic
 from coterie.net.http import HttpServer, HttpSettings
-from coterie.net.limits import Limits
+from coterie.net.limits import (
+    BUFFERED_BYTES_MAX,
+    BUFFERS,
+    UNSENT,
+    UNSENT_BYTES_MAX,
+    Buffers,
+    Limits,
+)
 from coterie.node.api import NodeApi
+from coterie.shares import Pool
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
 from coterie.version import __version__
@@ -54,16 +63,21 @@ NATIVE_ROUTES: tuple[Route, ...] = (
 
 LAST_RESPONSE_S = 1.0
 
+# The memory of an idle connection and of a request in progress, as measured.
+_CONNECTION_BYTES = 20 * 1024
+_REQUEST_BYTES = 4 * 1024
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewaySettings:
-    """Limits and timeouts of the server. Requests above a limit get status 503.
+    """Limits and timeouts of the server. Requests above a limit get status 503, or with access control, 429.
 
     Attributes:
         requests_max: ordinary requests in progress.
-        keepalives_max: keepalives in progress, which have their own limit.
+        keepalives_max: keepalives and releases in progress, which have their own limit.
         waits_max: requests in progress that may wait, for example for a lock.
         connections_max: open connections; fewer if the process may not open enough files.
+        memory_max: of the process in bytes. With access control, all limits together fit into it.
         request_timeout_ms: timeout of a command, in addition to its own wait.
         head_timeout_ms: timeout of the first request head of a connection.
         body_timeout_ms: timeout of a request body, after its head.
@@ -85,6 +99,7 @@ class GatewaySettings:
     keepalives_max: int = 8_192
     waits_max: int = 16_384
     connections_max: int = 16_384
+    memory_max: int = 1 << 40
     request_timeout_ms: int = 10_000
     head_timeout_ms: int = 10_000
     body_timeout_ms: int = 10_000
@@ -98,6 +113,12 @@ class GatewaySettings:
     room_keys: tuple[bytes, ...] = field(default=(), repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
     otel: Exporter | None = None
+
+    def fitted(self, limit: int, size: int, part: int) -> int:
+        """Return a limit for items of this size, so that they need at most `memory_max / part`."""
+        if not self.principals.is_on:
+            return limit
+        return max(min(limit, self.memory_max // part // size), 1)
 
 
 class Gateway:
@@ -147,7 +168,11 @@ class Gateway:
     @property
     def in_progress(self) -> int:
         """Number of requests in progress."""
-        return 0 if self._context is None else sum(self._context.admission.in_progress.values())
+        return (
+            0
+            if self._context is None
+            else sum(lane.total for lane in self._context.admission.lanes)
+        )
 
     async def start(self, host: str | None, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen.
@@ -162,12 +187,7 @@ class Gateway:
     def _make_server(self) -> HttpServer:
         loop = asyncio.get_running_loop()
         settings, metrics, routes = self._settings, self._metrics, self._all_routes()
-        self._limits = limits = Limits(
-            limit=_connections_max(settings.connections_max),
-            head_timeout_s=settings.head_timeout_ms / 1000,
-            idle_timeout_s=settings.idle_timeout_ms / 1000,
-            clock=self._clock,
-        )
+        self._limits = limits = _connection_limits(settings, self._clock)
         self._context = context = Context(
             node=self._node,
             loop=loop,
@@ -175,10 +195,13 @@ class Gateway:
             router=Router((route.method, route.path, route) for route in routes),
             scheduler=Scheduler(loop, self._clock),
             admission=RequestLimits(
-                requests_max=settings.requests_max,
-                keepalives_max=settings.keepalives_max,
-                waits_max=settings.waits_max,
+                requests_max=settings.fitted(settings.requests_max, _REQUEST_BYTES, 16),
+                keepalives_max=settings.fitted(settings.keepalives_max, _REQUEST_BYTES, 16),
+                waits_max=settings.fitted(settings.waits_max, _REQUEST_BYTES, 8),
+                bytes_max=settings.fitted(BUFFERED_BYTES_MAX, 1, 32),
             ),
+            connections=limits,
+            usage=Usage(self._node.status().node, lambda: _pools(context)),
             route_metrics={
                 (route.method, route.path): metrics.route(route.method, route.path)
                 for route in routes
@@ -201,6 +224,8 @@ class Gateway:
                 limits, context.admission, context.hub, len(channels.channels)
             )
         )
+        if settings.principals.is_on:
+            metrics.watch(lambda: metric_values.share_metrics(context.usage))
         http = HttpSettings(
             body_timeout_s=settings.body_timeout_ms / 1000,
             linger_s=settings.linger_ms / 1000,
@@ -242,13 +267,40 @@ class Gateway:
         return [*self._routes, *others, *dashboard.ROUTES]
 
 
-def _connections_max(wanted: int) -> int:
-    """Return the maximum number of connections, limited by the number of files that may be open."""
-    allowed = descriptors.clients_max()
-    if allowed >= wanted:
-        return wanted
-    _log.warning("fewer connections than configured", wanted=wanted, allowed=int(allowed))
-    return int(allowed)
+def _pools(context: Context) -> dict[str, Pool]:
+    """Return everything that the clients of a node share, by the names in `GET /v1/usage`."""
+    connections, lanes = context.connections, context.admission.lanes
+    return {
+        "connections": connections.pool,
+        ANONYMOUS: connections.strangers,
+        "requests": lanes[Lane.ORDINARY],
+        "keepalives": lanes[Lane.KEEPALIVE],
+        "waits": lanes[Lane.WAIT],
+        "watches": context.hub.pool,
+        "incomplete-bytes": connections.received.pool,
+        "request-bytes": context.admission.bytes,
+        "unsent-bytes": connections.unsent.pool,
+        **context.node.pools(),
+    }
+
+
+def _connection_limits(settings: GatewaySettings, clock: Callable[[], float]) -> Limits:
+    """Return the limits of the connections. They depend on the number of files that may be open."""
+    is_on, wanted = settings.principals.is_on, settings.connections_max
+    # A port gets at most half of the descriptors, so the shares must be of that half.
+    allowed = descriptors.clients_max() / (2 if is_on else 1)
+    limit = settings.fitted(int(min(wanted, allowed)), _CONNECTION_BYTES, 4)
+    if allowed < wanted:
+        _log.warning("fewer connections than configured", wanted=wanted, allowed=int(allowed))
+    return Limits(
+        limit=limit,
+        head_timeout_s=settings.head_timeout_ms / 1000,
+        idle_timeout_s=settings.idle_timeout_ms / 1000,
+        clock=clock,
+        has_principals=is_on,
+        received=Buffers(settings.fitted(BUFFERED_BYTES_MAX, 1, 16)) if is_on else BUFFERS,
+        unsent=Buffers(settings.fitted(UNSENT_BYTES_MAX, 1, 16)) if is_on else UNSENT,
+    )
 
 
 _log = structlog.get_logger("coterie.gateway")

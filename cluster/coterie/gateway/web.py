@@ -16,17 +16,20 @@ from aiohttp import web
 from coterie.api import channel
 from coterie.api.schema.operations import BODY_BYTES_MAX
 from coterie.gateway import replies
+from coterie.gateway.auth.principals import NotYetKnown
 from coterie.gateway.channel.handler import ChannelHandler
-from coterie.gateway.exchange import Exchange, wait_for_reply
+from coterie.gateway.exchange import LARGE_BYTES, Exchange, wait_for_reply
 from coterie.gateway.operations.context import Context
+from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
 from coterie.gateway.operations.route import Backup, Lane, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.net.http import SERVER, Connection, HttpError, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
+from coterie.shares import is_stranger
 from coterie.storage.backups import BackupInvalid, BackupStream
 
-_LARGE_BYTES: Final = 16 * 1024
+_DEFERRED_BYTES: Final = 16 * 1024
 """Larger request bodies, such as batches, may take milliseconds to parse."""
 
 _FORM: Final = "application/x-www-form-urlencoded"
@@ -64,19 +67,58 @@ class HttpHandler:
             context.check_sender(head)
             route = context.find_route(head.method, head.path)
         except Problem as problem:
-            if b"expect" not in head.fields:
+            if b"expect" not in head.fields and not is_stranger(connection.owner):
                 await connection.read_body(request, BODY_BYTES_MAX)  # To keep the connection open.
             context.unrouted_metrics.done(problem.status, 0.0)
             return _encode(context, problem.response(is_cbor), context.node.applied_index, is_cbor)
+        if context.principals.is_on and not route.is_open:
+            try:
+                await self._identify(head, connection)
+            except Problem as problem:
+                exchange = HttpExchange(context, connection, route, head, is_cbor, request)
+                exchange.refuse(problem)
+                return await exchange.response
         body = await connection.read_body(request, route.body_bytes_max)
         kind = TracedExchange if b"coterie-trace" in head.fields else HttpExchange
         exchange = kind(context, connection, route, head, is_cbor, request)
-        key = head.field(b"idempotency-key")
-        if len(body) > _LARGE_BYTES:
-            context.scheduler.defer(exchange, partial(exchange.start, body, content_type, key))
+        start = partial(exchange.start, body, content_type, head.field(b"idempotency-key"))
+        if connection.owner and (size := connection.head_bytes + len(body)) > LARGE_BYTES:
+            if exchange.count_bytes(size):
+                context.scheduler.defer(exchange, start)
+        elif len(body) > _DEFERRED_BYTES:
+            context.scheduler.defer(exchange, start)
         else:
-            exchange.start(body, content_type, key)
+            start()
         return await exchange.response
+
+    async def _identify(self, head: RequestHead, connection: Connection) -> None:
+        """Count the connection for the principal of a request, before its body is read.
+
+        Raises:
+            Problem: the request has no valid token, or the principal has too many connections.
+        """
+        context = self._context
+        try:
+            principal = context.principal_of(head, connection)
+        except Problem as problem:
+            context.assign(connection, connection.first_owner)
+            if not isinstance(problem, NotYetKnown):
+                raise
+            await self._catch_up(connection.owner)
+            principal = context.principal_of(head, connection)
+        context.assign(connection, principal.name)
+
+    async def _catch_up(self, stranger: str) -> None:
+        """Wait until this node has applied all earlier writes; one may have created a token."""
+        context = self._context
+        pool = context.admission.lanes[Lane.ORDINARY]
+        if not pool.take(stranger):
+            raise refusal(pool, stranger, Lane.ORDINARY.contents)
+        try:
+            read = partial(context.node.read, timeout_ms=context.request_timeout_ms)
+            await wait_for_reply(read, context.loop)
+        finally:
+            pool.add(stranger, -1)
 
     def refuse(self, error: HttpError) -> web.Response:
         """Return the response to a refused request."""

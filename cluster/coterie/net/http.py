@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -23,8 +22,9 @@ import structlog
 from aiohttp import StreamReader, web
 
 from coterie.net.keepalive import keep_alive
-from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES, Limits
+from coterie.net.limits import UNCOUNTED_BYTES, Limits
 from coterie.net.tls import Handshake, lacks_certificate, names_in
+from coterie.shares import EVERYBODY, Pool, Turns
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -40,9 +40,15 @@ _CHUNK_BYTES: Final = len(b"1\r\nx\r\n")
 
 _STEP_BYTES: Final = 2 * 1024
 """The part of a head or a chunked body that is parsed in one step, because each field and each chunk takes
-microseconds. The first step of a head runs immediately; all others take turns with other connections."""
+microseconds. The first step of a head usually runs immediately; all others take turns."""
 
 _TURNS_PER_ITERATION: Final = 8
+
+_STARTS_PER_ITERATION: Final = 256
+"""With access control, the requests that start without a turn in one loop iteration, shared by all owners."""
+
+_WRITE_BUFFER_BYTES: Final = 16 * 1024
+"""With access control, a connection pauses and is counted if it has more unsent bytes."""
 
 _LENGTH_DIGITS_MAX: Final = 19
 _SWEEPS_PER_TIMEOUT: Final = 8
@@ -157,7 +163,9 @@ class HttpServer:
         )
         self._listening: list[asyncio.Server] = []
         self._sweeper: asyncio.Task[None] | None = None
-        self._turns: deque[Callable[[], None]] = deque()
+        self._turns: Turns[Connection, Callable[[], None]] = Turns()
+        self._has_turns = False
+        self._starts: Pool | None = None
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -183,18 +191,34 @@ class HttpServer:
         """Return the protocol for a new connection."""
         return Connection(self, self._web)
 
-    def take_turn(self, step: Callable[[], None]) -> None:
-        """Call `step` in a later loop iteration. Each iteration runs only a few steps, the oldest first."""
-        if not self._turns:
+    def may_start(self, owner: str) -> bool:
+        """Return whether a request may start without a turn, and count it."""
+        if self._starts is None:
+            self._starts = Pool(_STARTS_PER_ITERATION)
+            asyncio.get_running_loop().call_soon(setattr, self, "_starts", None)
+        return self._starts.take(owner)
+
+    def take_turn(self, connection: Connection, step: Callable[[], None]) -> None:
+        """Call `step` in a later loop iteration. Each iteration runs only a few steps."""
+        if not self._has_turns:
+            self._has_turns = True
             asyncio.get_running_loop().call_soon(self._run_turns)
-        self._turns.append(step)
+        self._turns.add(connection.owner, connection, step)
+
+    def cancel_turn(self, connection: Connection) -> None:
+        """Drop the step of a connection."""
+        self._turns.discard(connection.owner, connection)
 
     def _run_turns(self) -> None:
-        loop, turns = asyncio.get_running_loop(), self._turns
-        for _ in range(min(len(turns), _TURNS_PER_ITERATION)):
-            loop.call_soon(turns.popleft())
-        if turns:
-            loop.call_soon(self._run_turns)
+        loop = asyncio.get_running_loop()
+        for _ in range(_TURNS_PER_ITERATION):
+            if (turn := self._turns.pop()) is None:
+                self._has_turns = False
+                return
+            owner, _, step = turn
+            self._turns.done(owner, 1)
+            loop.call_soon(step)
+        loop.call_soon(self._run_turns)
 
     async def wait_for_new_clients(self, within_s: float) -> None:
         """Wait until the clients that have just connected have sent a request.
@@ -248,6 +272,9 @@ class Connection(web.RequestHandler):
     Attributes:
         peer: address and port of the client.
         names: those in the certificate of the client, if it has one.
+        owner: whose shares it uses; see `coterie.shares`.
+        first_owner: its owner before the client has sent a token.
+        head_bytes: the size of the last complete head. aiohttp keeps it until the next one.
         on_lost: called at once if the client disconnects; the handler is cancelled later.
         is_slow: the connection was closed because the client did not read its responses.
         first_request: completes when the first head has arrived, or the connection is closed.
@@ -270,6 +297,8 @@ class Connection(web.RequestHandler):
             lingering_time=0,
         )
         self.peer = ""
+        self.owner = self.first_owner = EVERYBODY
+        self.head_bytes = 0
         self.names: tuple[str, ...] = ()
         self.on_lost: Callable[[], None] | None = None
         self.is_slow = False
@@ -285,8 +314,6 @@ class Connection(web.RequestHandler):
         # The size of the incomplete head or body that aiohttp has got, and the end of that head.
         self._passed_bytes = 0
         self._passed_end = b""
-        # The size of the last complete head. aiohttp keeps it until the next one.
-        self._head_bytes = 0
         # Until the end of each request line.
         self._encodes_line = settings.allows_any_target
         # The body that the handler reads, and how many more bytes it may have.
@@ -316,7 +343,11 @@ class Connection(web.RequestHandler):
         if isinstance(name, tuple):
             self.peer = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
         self.names = names_in(transport)
-        if not self._server.limits.opened(self):
+        limits = self._server.limits
+        self.owner = self.first_owner = limits.owner_at(name)
+        if limits.has_principals:
+            cast(asyncio.Transport, transport).set_write_buffer_limits(_WRITE_BUFFER_BYTES)
+        if not limits.opened(self, self.owner):
             self._refusal = HttpError(
                 HTTPStatus.SERVICE_UNAVAILABLE,
                 "this node has too many connections; try again in a moment, or another node",
@@ -352,14 +383,16 @@ class Connection(web.RequestHandler):
         return True
 
     def pause_writing(self) -> None:
-        """Limit the time for which the client may not read."""
+        """Limit the time for which the client may not read, and the memory of its responses."""
         super().pause_writing()
         seconds = self._server.settings.write_timeout_s
         self._write_timer = self._event_loop.call_later(seconds, self._on_write_timeout)
+        self._count_unsent()
 
     def resume_writing(self) -> None:
         """Continue, because the client reads again."""
         super().resume_writing()
+        self._count_unsent()
         if self._write_timer is not None:
             self._write_timer.cancel()
         if self._new_protocol is not None:
@@ -369,6 +402,8 @@ class Connection(web.RequestHandler):
         """Abandon the request in progress."""
         self._drop_data()
         self._server.limits.closed(self)
+        self._server.limits.unsent.update(self, 0)
+        self._server.cancel_turn(self)
         for timer in (self._write_timer, self._end_timer):
             if timer is not None:
                 timer.cancel()
@@ -446,7 +481,7 @@ class Connection(web.RequestHandler):
         self.set_idle(True)
         if self._new_protocol is not None or not resp.keep_alive:
             await self._linger()
-        elif self._unread or self._is_half_closed or self._head_bytes > UNCOUNTED_BYTES:
+        elif self._unread or self._is_half_closed or self.head_bytes > UNCOUNTED_BYTES:
             self._pass_data_soon()
         return result
 
@@ -512,6 +547,15 @@ class Connection(web.RequestHandler):
         """Send data, unless the connection is closing."""
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(data)
+            if self.writing_paused:
+                self._count_unsent()
+
+    def identify(self, owner: str) -> bool:
+        """Set the owner; return False if it has its share of the connections already."""
+        if not self._server.limits.identify(self, owner):
+            return False
+        self.owner = owner
+        return True
 
     def set_idle(self, is_idle: bool) -> None:
         """Set whether the connection may time out, or be replaced by a new one."""
@@ -531,7 +575,7 @@ class Connection(web.RequestHandler):
         """Report the size of incomplete requests to the limit of all connections."""
         if self._is_counted or size > UNCOUNTED_BYTES:
             self._is_counted = size > UNCOUNTED_BYTES
-            BUFFERS.update(self, size if self._is_counted else 0)
+            self._server.limits.received.update(self, size if self._is_counted else 0, self.owner)
 
     # ---- called by the server
 
@@ -559,7 +603,7 @@ class Connection(web.RequestHandler):
 
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._server.take_turn(step)
+            self._server.take_turn(self, step)
 
     def _pass_data(self, *, has_turn: bool = False) -> None:
         if self._is_ending:
@@ -568,10 +612,15 @@ class Connection(web.RequestHandler):
             needs_data = self._pass_body(self._body, _STEP_BYTES if has_turn else 0)
         else:
             step_bytes = _STEP_BYTES if has_turn else max(_STEP_BYTES - self._passed_bytes, 0)
+            if self.owner and not (has_turn or self._is_busy or self._may_start()):
+                step_bytes = 0
             needs_data = not self._is_busy and self._pass_head(step_bytes)
         if needs_data and self._is_half_closed:
             self.force_close()
         self._limit_buffer()
+
+    def _may_start(self) -> bool:
+        return not self._is_scheduled and self._server.may_start(self.owner)
 
     def _pass_head(self, step_bytes: int) -> bool:
         """Pass data up to the end of a head; return whether the client must send more."""
@@ -606,7 +655,7 @@ class Connection(web.RequestHandler):
             super().data_received(data)
             self._passed_end = (before + data[-3:])[-3:]
         if self._has_parsed():
-            self._is_busy, self._head_bytes = True, self._passed_bytes
+            self._is_busy, self.head_bytes = True, self._passed_bytes
             self._passed_bytes, self._passed_end = 0, b""
             self._encodes_line = settings.allows_any_target
             limits.begin(self)
@@ -652,8 +701,13 @@ class Connection(web.RequestHandler):
         """Call this also after reading a body, because aiohttp then continues to read from the socket."""
         self.hold_reading(len(self._unread) > UNREAD_BYTES_MAX)
         is_executed = self._is_busy and self._body is None
-        head_bytes = 0 if is_executed else self._head_bytes
+        head_bytes = 0 if is_executed else self.head_bytes
         self.count_buffered(len(self._unread) + self._passed_bytes + head_bytes)
+
+    def _count_unsent(self) -> None:
+        transport = self.transport
+        size = transport.get_write_buffer_size() if transport and self.writing_paused else 0
+        self._server.limits.unsent.update(self, size, self.owner)
 
     # ---- the end
 
@@ -689,7 +743,7 @@ class Connection(web.RequestHandler):
 
     def _drop_data(self) -> None:
         self._is_ending, self._new_protocol = True, None
-        self._passed_bytes = self._head_bytes = 0
+        self._passed_bytes = self.head_bytes = 0
         self._unread.clear()
         self._limit_buffer()
 

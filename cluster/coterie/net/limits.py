@@ -1,4 +1,4 @@
-"""Limits for connections, and for the memory that incomplete requests use.
+"""Limits for connections, and for the memory of their incomplete requests and unsent responses.
 
 There are no timers for slow clients: a connection that has exceeded its time limit is closed by the
 next new connection, or by a periodic sweep.
@@ -6,19 +6,23 @@ next new connection, or by a periodic sweep.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from coterie.host import descriptors
+from coterie.shares import EVERYBODY, Pool, is_stranger, stranger
 
 SURPLUS_MAX: Final = 16
 """Number of connections above the limit of a server, for health checks. A further one replaces the
 oldest."""
 
 SILENT_S: Final = 1.0
-"""If there are too many connections, one that has sent no request for this time is replaced."""
+"""If there are too many connections, one that has sent no request for this time is replaced. With access
+control, a new connection has this time to send a token."""
 
 BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
+UNSENT_BYTES_MAX: Final = 256 * 1024 * 1024
 UNCOUNTED_BYTES: Final = 4096
 """Connections that buffer less are not counted, so ordinary requests cause no work."""
 
@@ -30,57 +34,118 @@ class Closable(Protocol):
         """Close the connection, even if a request is in progress."""
 
 
-class RequestBuffers:
-    """The received bytes of incomplete requests, on all connections of this process.
-
-    Above the limit, the connection that has been incomplete for the longest time is closed. Clients that
-    never complete their requests therefore do not affect the others.
+class Owners:
+    """The owner of each connection (see `coterie.shares`), and the connections of each owner.
 
     Attributes:
-        bytes: sum of all connections.
+        strangers: the connections of clients without a token, oldest first.
+    """
+
+    def __init__(self) -> None:
+        self.of: dict[Closable, str] = {}
+        self.strangers: OrderedDict[Closable, None] = OrderedDict()
+        self._connections: dict[str, OrderedDict[Closable, None]] = {}
+
+    def add(self, connection: Closable, owner: str) -> None:
+        """Add a connection as the newest one."""
+        self.of[connection] = owner
+        self._connections.setdefault(owner, OrderedDict())[connection] = None
+        if is_stranger(owner):
+            self.strangers[connection] = None
+
+    def remove(self, connection: Closable) -> str:
+        """Remove a connection, and return its owner."""
+        owner = self.of.pop(connection)
+        self.strangers.pop(connection, None)
+        del self._connections[owner][connection]
+        if not self._connections[owner]:
+            del self._connections[owner]
+        return owner
+
+    def count(self, owner: str) -> int:
+        """Return the number of connections of an owner."""
+        return len(self._connections.get(owner, ()))
+
+    def oldest(self, owner: str) -> Closable:
+        """Return the oldest connection of an owner that has one."""
+        return next(iter(self._connections[owner]))
+
+    def stranger_to_close(self, newest: str) -> Closable:
+        """Return the oldest connection of a stranger, or that of `newest` if this stranger has more."""
+        oldest = next(iter(self.strangers))
+        return self.oldest(newest) if self.count(newest) > self.count(self.of[oldest]) else oldest
+
+
+class Buffers:
+    """The bytes that connections keep in memory because their clients are slow.
+
+    If an owner has more than its share, its connection that has been slow for the longest time is closed.
+    Clients that never complete a request, or never read a response, therefore do not affect the others.
+
+    Attributes:
         evicted: number of connections closed because of the limit.
     """
 
-    def __init__(self, bytes_max: int = BUFFERED_BYTES_MAX) -> None:
-        self.bytes_max = bytes_max
-        self.bytes = 0
+    def __init__(self, bytes_max: int) -> None:
+        self.pool = Pool(bytes_max)
         self.evicted = 0
-        # Oldest first.
+        self._owners = Owners()
         self._sizes: dict[Closable, int] = {}
 
-    def update(self, connection: Closable, size: int) -> None:
-        """Set the number of bytes that a connection buffers."""
+    def update(self, connection: Closable, size: int, owner: str = EVERYBODY) -> None:
+        """Set the number of bytes that a connection keeps."""
         before = self._sizes.get(connection, 0)
-        if size < before:
-            # It has completed a request, so the rest is new.
-            del self._sizes[connection]
+        if before and (size < before or self._owners.of[connection] != owner):
+            # It has made progress, so the rest is new.
+            self._remove(connection)
+            before = 0
         if size:
+            if not before:
+                self._owners.add(connection, owner)
             self._sizes[connection] = size
-        self.bytes += size - before
-        while self.bytes > self.bytes_max:
-            oldest = next(iter(self._sizes))
-            self.bytes -= self._sizes.pop(oldest)
-            self.evicted += 1
-            oldest.force_close()
+            self.pool.add(owner, size - before)
+            while (slowest := self._connection_to_close(owner)) is not None:
+                self._remove(slowest)
+                self.evicted += 1
+                slowest.force_close()
+
+    def _connection_to_close(self, owner: str) -> Closable | None:
+        # The last connection stays, because one large message may exceed a share.
+        pool, owners = self.pool, self._owners
+        if owners.count(owner) > 1 and pool.used[owner] > pool.limit_of(owner):
+            return owners.oldest(owner)
+        if len(owners.strangers) > 1 and pool.of_strangers > pool.allowance:
+            return next(iter(owners.strangers))
+        return None
+
+    def _remove(self, connection: Closable) -> None:
+        self.pool.add(self._owners.remove(connection), -self._sizes.pop(connection))
 
 
-BUFFERS: Final = RequestBuffers()
-"""Shared by all ports, like the memory of the process."""
+BUFFERS: Final = Buffers(BUFFERED_BYTES_MAX)
+UNSENT: Final = Buffers(UNSENT_BYTES_MAX)
+"""Incomplete requests and unsent responses of all ports that do not know the principals of clients."""
 
 
 class Limits:
     """The connections of one server.
 
+    With access control, a connection belongs to a stranger until `identify` is called. The connections of
+    strangers are closed first, and each principal has a share of the others.
+
     Args:
-        limit: maximum number of connections. If it is reached, a new connection replaces one that has
-            not sent a request, or the one that has been idle longest.
+        limit: maximum number of connections. If it is reached, a new connection replaces one of a
+            stranger, one that has not sent a request, or the one that has been idle longest.
         head_timeout_s: time limit for a request head, from the start of the connection or from the
             first byte of the head.
         idle_timeout_s: time limit between two requests.
         clock: monotonic time in seconds.
+        has_principals: access control is on.
+        received, unsent: count the bytes of incomplete requests, and of responses.
 
     Attributes:
-        refused: number of connections above the limit.
+        pool, strangers: the connections of principals, and those that have not sent a valid token.
+        refused: number of connections above a limit.
         evicted: number of connections closed to make room for new ones.
     """
 
@@ -91,8 +156,14 @@ class Limits:
         head_timeout_s: float,
         idle_timeout_s: float = 75.0,
         clock: Callable[[], float],
+        has_principals: bool = False,
+        received: Buffers = BUFFERS,
+        unsent: Buffers = UNSENT,
     ):
-        self._limit = limit
+        self.pool, self.strangers = Pool(limit), Pool(limit)
+        self.has_principals = has_principals
+        self.received = received
+        self.unsent = unsent
         self.head_timeout_s = head_timeout_s
         self.idle_timeout_s = idle_timeout_s
         self._clock = clock
@@ -100,7 +171,8 @@ class Limits:
         self._silent: dict[Closable, float] = {}
         self._idle: dict[Closable, float] = {}
         self._surplus: dict[Closable, None] = {}
-        self._open: set[Closable] = set()
+        self._open: dict[Closable, float] = {}
+        self._owners = Owners()
         self.refused = 0
         self.evicted = 0
 
@@ -115,6 +187,12 @@ class Limits:
         """Number of connections without a complete request head."""
         return len(self._silent)
 
+    def owner_at(self, peer: object) -> str:
+        """Return the owner of a new connection, given the address of its socket's peer."""
+        if not self.has_principals:
+            return EVERYBODY
+        return stranger(peer[0] if isinstance(peer, tuple) else "")
+
     def newest(self, within_s: float) -> Iterator[Closable]:
         """Iterate over connections opened within the last `within_s` seconds that have not sent a
         request head.
@@ -125,19 +203,19 @@ class Limits:
                 return
             yield connection
 
-    def opened(self, connection: Closable) -> bool:
+    def opened(self, connection: Closable, owner: str = EVERYBODY) -> bool:
         """Add a new connection; return False if it exceeds the limit.
 
         The server must then close it after one response. It should only serve health checks.
         """
         now = self._clock()
-        self.sweep()
+        self.sweep(owner)
         regular = len(self._open) - len(self._surplus)
         is_allowed = (
-            regular < self._limit and descriptors.is_one_left(regular)
-        ) or self._replace_one(now)
-        self._open.add(connection)
-        self._silent[connection] = now
+            regular < self.pool.limit and descriptors.is_one_left(regular)
+        ) or self._replace_one(now, owner)
+        self._open[connection] = self._silent[connection] = now
+        self._set_owner(connection, owner)
         if not is_allowed:
             self.refused += 1
             self._surplus[connection] = None
@@ -145,8 +223,30 @@ class Limits:
                 self._evict(next(iter(self._surplus)))
         return is_allowed
 
-    def _replace_one(self, now: float) -> bool:
-        """Close a connection without a request in progress; return whether there was any."""
+    def identify(self, connection: Closable, owner: str) -> bool:
+        """Change the owner of a connection; return False if a principal has its share already."""
+        if not is_stranger(owner) and not self.pool.has_room(owner):
+            self.refused += 1
+            return False
+        if connection in self._open:
+            self._set_owner(connection, owner)
+        return True
+
+    def _set_owner(self, connection: Closable, owner: str | None) -> None:
+        if connection in self._owners.of:
+            self._count(self._owners.remove(connection), -1)
+        if owner is not None:
+            self._owners.add(connection, owner)
+            self._count(owner, 1)
+
+    def _count(self, owner: str, number: int) -> None:
+        (self.strangers if is_stranger(owner) else self.pool).add(owner, number)
+
+    def _replace_one(self, now: float, owner: str) -> bool:
+        """Close a connection of a stranger, or one without a request; return whether there was any."""
+        if self.strangers.total:
+            self._evict(self._owners.stranger_to_close(owner))
+            return True
         for waiting, least_s in ((self._silent, SILENT_S), (self._idle, 0.0)):
             for connection, since in waiting.items():
                 if now - since < least_s:
@@ -156,9 +256,18 @@ class Limits:
                     return True
         return False
 
-    def sweep(self) -> None:
-        """Close connections that have been idle, or have sent no complete head, for too long."""
+    def sweep(self, newest: str = EVERYBODY) -> None:
+        """Close connections that have been idle or silent for too long, and those of too many strangers.
+
+        Args:
+            newest: the owner of a new connection.
+        """
         now = self._clock()
+        while self.strangers.total > self.strangers.allowance:
+            connection = self._owners.stranger_to_close(newest)
+            if now - self._open[connection] < SILENT_S:
+                break
+            self._evict(connection)
         for waiting, timeout_s in (
             (self._silent, self.head_timeout_s),
             (self._idle, self.idle_timeout_s),
@@ -172,7 +281,8 @@ class Limits:
 
     def closed(self, connection: Closable) -> None:
         """Remove a connection, if it is registered."""
-        self._open.discard(connection)
+        self._open.pop(connection, None)
+        self._set_owner(connection, None)
         self._surplus.pop(connection, None)
         self._silent.pop(connection, None)
         self._idle.pop(connection, None)

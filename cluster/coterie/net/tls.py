@@ -62,7 +62,7 @@ class Handshake(asyncio.Protocol):
         # leaves the connection open, as there is another descriptor.
         with contextlib.suppress(OSError):
             self._socket = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
-            self._limits.opened(self)
+            self._limits.opened(self, self._limits.owner_at(transport.get_extra_info("peername")))
             self._task = asyncio.get_running_loop().create_task(self._run())
         cast(asyncio.Transport, transport).abort()
 

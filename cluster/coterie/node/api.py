@@ -6,7 +6,7 @@ replication.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from coterie.api.schema.base import Command
@@ -15,6 +15,7 @@ from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
+from coterie.shares import Pool
 from coterie.storage.backups import BackupStream
 from coterie.wire.frames import MembersRequest
 
@@ -45,6 +46,9 @@ class NodeApi(Protocol):
     @property
     def parked(self) -> int:
         """Number of requests that wait in a queue of the state machine."""
+
+    def pools(self) -> Mapping[str, Pool]:
+        """Return what the principals share in this node, by name; read-only."""
 
     def submit(
         self,

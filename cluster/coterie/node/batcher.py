@@ -5,8 +5,8 @@ immediately, and certainly does not happen.
 
 There are three queues, so that no client can lose a lease because others send much: urgent commands,
 such as keepalives and releases, ordinary ones, and large ones, such as batches. An entry takes a limited
-amount of work from each. A connection has one request in progress, and a channel a limited number, so
-within a queue, the order of arrival lets clients take turns.
+amount of work from each. Within a queue, principals take turns, and each has its share of the space (see
+`coterie.shares`). The requests of one principal keep their order.
 
 Nodes do nothing else while they apply a large request. If there are also ordinary requests, large ones
 therefore get only a third of the time.
@@ -15,7 +15,8 @@ therefore get only a third of the time.
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict, deque
+from typing import TypeAlias
 
 from coterie.api.contract import COMMANDS
 from coterie.machine.kernel.entry import Origin
@@ -40,14 +41,62 @@ _SHARED_MS = 1_000
 _URGENT = frozenset(cbor.encode(kind.__struct_config__.tag) for kind in COMMANDS if kind.is_urgent)
 
 
-class _Queue:
-    """Requests in order of arrival, and their size."""
+_Item: TypeAlias = tuple[Origin, ForwardedRequest, int]
+"""A request with its origin and its size."""
+
+
+class _Line:
+    """The requests of one principal in order of arrival, and their size."""
 
     __slots__ = ("bytes", "requests")
 
     def __init__(self) -> None:
-        self.requests: deque[tuple[Origin, ForwardedRequest, int]] = deque()
+        self.requests: deque[_Item] = deque()
         self.bytes = 0
+
+
+class _Queue:
+    """Requests by principal, in the order of their turns; and their number and size."""
+
+    __slots__ = ("bytes", "count", "lines")
+
+    def __init__(self) -> None:
+        self.lines: OrderedDict[str, _Line] = OrderedDict()
+        self.count = self.bytes = 0
+
+    def take(self, work: int, room: int) -> list[_Item]:
+        """Remove requests up to an amount of work and bytes, or a single one that exceeds them.
+
+        Each principal gets the same part, but at least one request if that fits.
+        """
+        lines = self.lines
+        taken: list[_Item] = []
+        work_part, room_part = work // len(lines), room // len(lines)
+        for _ in range(len(lines)):
+            principal, line = next(iter(lines.items()))
+            requests, before = line.requests, len(taken)
+            if taken and (requests[0][1].work > work or requests[0][2] > room):
+                break  # It has the first turn of the next entry.
+            work_max, bytes_max = min(work_part, work), min(room_part, room)
+            own_work = own_bytes = 0
+            while requests:
+                _, request, size = requests[0]
+                if own_bytes and (
+                    own_work + request.work > work_max or own_bytes + size > bytes_max
+                ):
+                    break
+                own_work += request.work
+                own_bytes += size
+                taken.append(requests.popleft())
+            work, room = work - own_work, room - own_bytes
+            line.bytes -= own_bytes
+            self.bytes -= own_bytes
+            self.count -= len(taken) - before
+            if requests:
+                lines.move_to_end(principal)
+            else:
+                del lines[principal]
+        return taken
 
 
 class Batcher:
@@ -82,14 +131,14 @@ class Batcher:
         self._ordinary_ms = self._large_ms = self._pause_ends_ms = -math.inf
 
     def __len__(self) -> int:
-        return len(self._urgent.requests) + len(self._ordinary.requests) + len(self._large.requests)
+        return self._urgent.count + self._ordinary.count + self._large.count
 
     @property
     def due_ms(self) -> float:
         """Cluster time from which an entry would contain requests; infinite if that is unknown."""
-        if self._urgent.requests or self._ordinary.requests:
+        if self._urgent.count or self._ordinary.count:
             return 0
-        return self._pause_ends_ms if self._large.requests else math.inf
+        return self._pause_ends_ms if self._large.count else math.inf
 
     def applied(self, entry_ms: int, now_ms: int) -> None:
         """Note that the leader has applied the entry with this time."""
@@ -108,13 +157,22 @@ class Batcher:
             queue = self._urgent
         else:
             queue = self._ordinary
+        principal = request.principal
         room = 2 if request.internal else 1
-        if (
-            len(queue.requests) >= room * self._requests_max
-            or queue.bytes + size > room * self._bytes_max
-        ):
+        free, free_bytes = (
+            room * self._requests_max - queue.count,
+            room * self._bytes_max - queue.bytes,
+        )
+        if free <= 0 or size > free_bytes:
             return False
-        queue.requests.append((origin, request, size))
+        line = queue.lines.get(principal)
+        if line is None:
+            line = queue.lines[principal] = _Line()
+        elif principal and (len(line.requests) >= free or line.bytes >= free_bytes):
+            return False
+        line.requests.append((origin, request, size))
+        line.bytes += size
+        queue.count += 1
         queue.bytes += size
         noted = self._noted
         if noted is None or noted[0] is not origin or noted[1] != ack or noted[2] != delivered:
@@ -134,27 +192,18 @@ class Batcher:
         groups: dict[Origin, list[ForwardedRequest]] = {}
         group: list[ForwardedRequest] = []
         count, last = 0, None
-        if self._ordinary.requests:
+        if self._ordinary.count:
             self._ordinary_ms = now_ms
-        has_large = self._large.requests and now_ms >= self._pause_ends_ms
+        has_large = self._large.count and now_ms >= self._pause_ends_ms
         if has_large and now_ms < self._ordinary_ms + _SHARED_MS:
             self._large_ms, self._pause_ends_ms = now_ms, math.inf
         for queue in self._queues if has_large else (self._urgent, self._ordinary):
-            requests, work, room = queue.requests, self._entry_work_max, self._entry_bytes_max
-            taken = 0
-            while requests:
-                origin, request, size = requests[0]
-                work -= request.work
-                room -= size
-                if taken and (work < 0 or room < 0):
-                    break
-                requests.popleft()
-                queue.bytes -= size
-                taken += 1
+            taken = queue.take(self._entry_work_max, self._entry_bytes_max) if queue.count else ()
+            for origin, request, _ in taken:
                 if origin is not last:
                     group, last = groups.setdefault(origin, []), origin
                 group.append(request)
-            count += taken
+            count += len(taken)
         encoded = []
         for origin, group in groups.items():
             ack, delivered = self._acks.get(origin, (0, 0))

@@ -38,6 +38,7 @@ from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_dial
 from coterie.replication import positions
 from coterie.replication.engine import Engine
+from coterie.shares import Pool
 from coterie.storage.background import Background, inline
 from coterie.storage.backups import BackupStream
 from coterie.storage.disk import Disk
@@ -253,6 +254,10 @@ class Node:
     @property
     def parked(self) -> int:
         return self.requests.pending.parked
+
+    def pools(self) -> dict[str, Pool]:
+        pending = self.requests.pending
+        return {"writes": pending.ordinary, "urgent-writes": pending.urgent}
 
     def submit(
         self,

@@ -13,6 +13,7 @@ import msgspec
 
 from coterie.api.schema.base import Outcome
 from coterie.errors import CoterieError, NoLeader, ShuttingDown
+from coterie.shares import Pool
 from coterie.wire.frames import ForwardedRequest
 
 
@@ -65,6 +66,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         is_cancelled: its client has cancelled it, so a grant is undone even if it has a key.
         is_leaving: its removal from its queue was requested, because this node shuts down.
         waits_for_leader: it waits for a leader until its deadline.
+        pool: counts it for its principal, until it is applied.
     """
 
     encoded: ForwardedRequest
@@ -73,6 +75,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     deadline: float
     parks_for: float
     waits_for_leader: bool = False
+    pool: Pool | None = None
     attempts: int = 0
     sent_at: float = 0.0
     is_sent: bool = False
@@ -88,9 +91,15 @@ class PendingRequest(msgspec.Struct, eq=False):
 
 
 class Pending:
-    """Assigns numbers to requests, and stores them until they are answered."""
+    """Assigns numbers to requests, and stores them until they are answered.
+
+    Attributes:
+        ordinary, urgent: the requests of principals that are not applied yet, by `units_of`. They still
+            count if their clients have disconnected. A principal's own flood does not block its keepalives.
+    """
 
     def __init__(self, *, limit: int) -> None:
+        self.ordinary, self.urgent = Pool(limit - limit // 4), Pool(limit // 4)
         self._limit = limit
         self._requests: dict[int, PendingRequest] = {}
         self._parked = 0
@@ -144,6 +153,8 @@ class Pending:
         request = self._requests.pop(seq, None)
         if request is not None:
             self._mark_unsent(request)
+            if request.pool is not None:
+                _leave_pool(request, request.pool)
             self._internal -= request.encoded.internal
             if request.is_parked:
                 self._parked -= 1
@@ -172,6 +183,8 @@ class Pending:
         request = self._requests.get(seq)
         if request is not None and not request.is_parked:
             self._mark_unsent(request)
+            if request.pool is not None:
+                _leave_pool(request, request.pool)
             request.is_parked = True
             request.deadline += request.parks_for
             self._parked += 1
@@ -199,3 +212,13 @@ class Pending:
 
     def items(self) -> list[tuple[int, PendingRequest]]:
         return list(self._requests.items())
+
+
+def units_of(body: bytes) -> int:
+    """Return how much an encoded command counts for its principal: one for each kilobyte."""
+    return 1 + len(body) // 1024
+
+
+def _leave_pool(request: PendingRequest, pool: Pool) -> None:
+    pool.add(request.encoded.principal, -units_of(request.encoded.body))
+    request.pool = None

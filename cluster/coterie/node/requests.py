@@ -24,6 +24,7 @@ from coterie.node.pending import (
     ignore_reply,
     no_leader,
     shutting_down,
+    units_of,
 )
 from coterie.node.reads import Reads
 from coterie.node.replica import Replica
@@ -113,13 +114,23 @@ class Requests:
                 status=413,
                 reason={},
             )
+        pool = None
+        if principal:
+            pool = pending.urgent if command.is_urgent else pending.ordinary
+            if not pool.take(principal, units_of(body)):
+                raise errors.ShareExceeded(
+                    f'"{principal}" has as many writes in progress at this node as remain for all '
+                    "others; try again in a second"
+                )
         seq, now = pending.next_seq(), self._clock()
         applied = 0 if key is None else self._replica.machine.index
         encoded = ForwardedRequest(
             seq, body, key, fingerprint, applied, False, command.work, principal
         )
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
-        pending.add(PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader))
+        pending.add(
+            PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool)
+        )
         if not self._new and (self._engine.can_take_entry or not self._engine.is_leader):
             self._wake()
         # Otherwise it is sent with the earlier ones, or in the round that completes the entry in progress.

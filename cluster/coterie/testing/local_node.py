@@ -24,6 +24,7 @@ from coterie.node.peers import ClusterStatus, NodeStatus
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
+from coterie.shares import Pool
 from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
 from coterie.wire.frames import MembersRequest
@@ -85,6 +86,9 @@ class LocalNode:
         self._waiting: dict[int, _PendingRequest] = {}
         self._fresh: list[LogRequest] = []
         self._listeners: dict[Callable[[], None], None] = {}
+
+    def pools(self) -> dict[str, Pool]:
+        return {}
 
     def submit(
         self,

@@ -130,9 +130,11 @@ def _resume_skips() -> Off:
     """A resumed event stream lacks the first entry after its position."""
     init = watchers.Watcher.__init__
 
-    def hasty(self: watchers.Watcher, hub: watchers.Hub, wanted: Any, cursor: int) -> None:
+    def hasty(
+        self: watchers.Watcher, hub: watchers.Hub, wanted: Any, cursor: int, owner: str
+    ) -> None:
         later = [index for index, _ in hub.history.after(cursor)]
-        init(self, hub, wanted, later[0] if later else cursor)
+        init(self, hub, wanted, later[0] if later else cursor, owner)
 
     return replaced(watchers.Watcher, __init__=hasty)
 

@@ -17,7 +17,7 @@ from tests.gateway.conftest import Api, ApiResponse, MakeApi
 
 SECRET = b"the secret of this cluster"
 
-OWN = {"GET /v1/whoami"}
+OWN = {"GET /v1/whoami", "GET /v1/usage"}
 """Every client may do this."""
 
 FOUNDING = {"POST /v1/cluster/init", "POST /v1/cluster/upload"}

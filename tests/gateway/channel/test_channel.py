@@ -67,7 +67,7 @@ async def test_invalid_operations_leave_the_channel_open(api: Api, protocol: str
         got = await channel.call(*request)
         assert (got.status, got.body.get("field")) == (status, field), request[0]
     assert "coterie-stale-ms" in (await channel.call("GET /v1/locks?consistency=stale")).headers
-    assert BUFFERS.bytes == 0
+    assert BUFFERS.pool.total == 0
 
 
 @both_encodings
@@ -270,7 +270,7 @@ async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await flood.send(*items)
-        await until(lambda: api.node.taken and not api.gateway._channels._busy)
+        await until(lambda: api.node.taken and not api.gateway._channels._time.turns)
         assert len(api.node.taken) == 3
         await other.send([1, "POST /v1/sessions/s/keepalive"])
         await until(lambda: len(api.node.taken) == 4)

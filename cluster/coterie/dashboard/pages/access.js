@@ -1,11 +1,12 @@
-// Tokens, roles and quotas.
+// Tokens, roles, quotas, and who uses how much.
 
 import { button } from "../actions.js";
-import { number } from "../format.js";
-import { identity } from "../rights.js";
+import { bytes, number } from "../format.js";
+import { identity, may } from "../rights.js";
 import {
   badge,
   code,
+  empty,
   filter,
   heading,
   hint,
@@ -41,8 +42,11 @@ export async function roles(reader, { prefix, after }) {
   const { rows, next } = await reader.list("/v1/roles", { prefix, after }, (page) => page.roles);
   return [
     top("Roles"),
-    table(rows, (row) => row.role, { Role: (row) => row.role, Rights: (row) => listed(row.rights) }) ??
-      nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
+    table(rows, (row) => row.role, {
+      Role: (row) => row.role,
+      Rights: (row) => listed(row.rights),
+      "Requests per second": (row) => (row.rate ? number(row.rate) : "no limit"),
+    }) ?? nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
     pager(next),
     hint("The roles admin and reader always exist."),
   ];
@@ -61,6 +65,24 @@ export async function quotas(reader, { prefix, after }) {
   ];
 }
 
+/** @type {Page} */
+export async function usage(reader, { prefix = "" }) {
+  const { node, shares } = await reader.get("/v1/usage", { all: may("read cluster") });
+  const rows = shares.filter((row) => row.principal.startsWith(prefix));
+  return [
+    top("Usage"),
+    table(rows, (row) => `${row.pool} ${row.principal} ${row.address}`, {
+      Pool: (row) => row.pool,
+      Principal: (row) => row.principal || (row.address ? `No token, at ${row.address}` : "All clients"),
+      Used: ({ pool, used, limit }) => {
+        const format = pool.endsWith("-bytes") ? bytes : number;
+        return meter(used / (limit || 1), `${format(used)} of ${format(limit)}`);
+      },
+    }) ?? empty("No principal with such a name uses anything."),
+    hint(`At node ${node}. A principal may take at most as much of each pool as remains for the others.`),
+  ];
+}
+
 /** @param {string} title */
 const top = (title) => [
   heading(
@@ -68,7 +90,7 @@ const top = (title) => [
     identity.principal && [`You are ${identity.principal}, with the rights `, listed(identity.rights)],
     filter("prefix", "Name starts with"),
   ),
-  pageTabs({ tokens: "Tokens", roles: "Roles", quotas: "Quotas" }),
+  pageTabs({ tokens: "Tokens", roles: "Roles", quotas: "Quotas", usage: "Usage" }),
   !identity.principal &&
     notice(
       "warning",

@@ -152,7 +152,7 @@ def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> li
             [] if any(principal.prefixes("read", kind) for kind in KINDS) else [Need("read", "*")]
         )
     if tag == "access":
-        return []
+        return [Need("read", "cluster")] if request.query.get("all") else []
     if "job" in request.path:
         return _needs_of_job(machine, principal, "read", check_id(request.path["job"], "job"))
     name = next(iter(request.path.values()), "")

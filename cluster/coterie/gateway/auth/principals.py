@@ -31,8 +31,9 @@ KIND_OF: Final = {kind: "jobs" if kind == "tube" else f"{kind}s" for kind in COL
 KINDS: Final = (*KIND_OF.values(), "access", "cluster")
 """All kinds that rights can name."""
 
-KNOWN_MAX: Final = 10_000
-"""Tokens whose principals are cached."""
+KNOWN_BYTES_MAX: Final = 8 * 1024 * 1024
+_PRINCIPAL_BYTES: Final = 1024
+"""Size of the cache of principals, and of one of them without its token."""
 
 ROOT_ID: Final = "root"
 _ROOT_LABEL: Final = b"coterie root token, version 1"
@@ -55,9 +56,10 @@ class Principal:
         name: as its token says; empty if it is unknown.
         mark: end of the ids of its sessions.
         expires_ms: wall time at which its token expires.
+        rate: requests per second that it may send to each node; None without a limit.
     """
 
-    __slots__ = ("_prefixes", "expires_ms", "mark", "name", "rights", "roles")
+    __slots__ = ("_prefixes", "expires_ms", "mark", "name", "rate", "rights", "roles")
 
     def __init__(
         self,
@@ -65,8 +67,10 @@ class Principal:
         rights: Iterable[str],
         roles: tuple[str, ...] = (),
         expires_ms: int | None = None,
+        rate: int | None = None,
     ) -> None:
         self.name = name
+        self.rate = rate
         self.roles = roles
         self.rights = tuple(dict.fromkeys(rights))
         self.expires_ms = expires_ms
@@ -155,6 +159,7 @@ class Principals:
         self._issuers = issuers
         # By the value of the header field, or the names in the certificate, as of a revision of a state.
         self._known: dict[str | tuple[str, ...], Principal] = {}
+        self._known_bytes = 0
         self._as_of: tuple[object, ...] = ()
 
     def find(
@@ -170,9 +175,9 @@ class Principals:
         """
         keys = None if self._issuers is None else self._issuers.revision
         as_of = (access, access.revision, keys, *self._secrets)
-        if as_of != self._as_of or len(self._known) >= KNOWN_MAX:
+        if as_of != self._as_of or self._known_bytes >= KNOWN_BYTES_MAX:
             self._known.clear()
-            self._as_of = as_of
+            self._as_of, self._known_bytes = as_of, 0
         principal = self._known.get(authorization or names)
         if principal is None or principal.has_expired:
             try:
@@ -182,6 +187,7 @@ class Principals:
                     raise
                 return ANYBODY
             self._known[authorization or names] = principal
+            self._known_bytes += _PRINCIPAL_BYTES + len(authorization or "")
         return principal
 
     def _identify(
@@ -221,7 +227,8 @@ class Principals:
         if not hmac.compare_digest(digest, token.digest):
             return None
         rights = rights_of(access, token.roles)
-        return Principal(token.principal, rights, token.roles, token.expires_ms)
+        rate = access.roles.rate_of(token.roles)
+        return Principal(token.principal, rights, token.roles, token.expires_ms, rate)
 
 
 def _with_role(access: Access, names: tuple[str, ...], expires_ms: int | None = None) -> Principal:
@@ -235,7 +242,7 @@ def _with_role(access: Access, names: tuple[str, ...], expires_ms: int | None = 
     roles = access.roles.names
     for name in names:
         if name in roles:
-            return Principal(name, roles[name], (name,), expires_ms)
+            return Principal(name, roles[name], (name,), expires_ms, access.roles.rate_of((name,)))
     shown = '" or "'.join(names).encode(errors="replace").decode()
     detail = f'there is no role "{shown}" for this client; create it, or send another access token'
     raise NotYetKnown("access_token_invalid", detail, headers=_CHALLENGE)

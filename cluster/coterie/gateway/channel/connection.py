@@ -27,13 +27,14 @@ from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
-from coterie.gateway.exchange import ABANDONED_STATUS, Exchange
+from coterie.gateway.exchange import ABANDONED_STATUS, LARGE_BYTES, Exchange
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.route import Route, Stream, Target
 from coterie.gateway.replies import Problem, Response
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
+from coterie.shares import EVERYBODY, is_stranger
 
 _TURN_STEPS: Final = 16
 """Frames and operations that a channel processes before the next channel has its turn."""
@@ -63,7 +64,6 @@ class Channel:
         schedule: has `take_turn` called until there is no more work.
 
     Attributes:
-        is_identified: an operation has had a valid token, or access control is off.
         sessions: those whose pushes it gets.
     """
 
@@ -82,7 +82,6 @@ class Channel:
         self.connection = connection
         self.pushes = pushes
         self.is_cbor = is_cbor
-        self.is_identified = not context.principals.is_on
         self.sessions: set[str] = set()
         self._context = context
         self._find_call = find_call
@@ -195,7 +194,7 @@ class Channel:
     def _receive(self, opcode: int, payload: bytes) -> None:
         if opcode in {websocket.TEXT, websocket.BINARY}:
             limit = UNIDENTIFIED_CBOR_BYTES_MAX
-            if self.is_cbor and not self.is_identified and len(payload) > limit:
+            if self.is_cbor and is_stranger(self.connection.owner) and len(payload) > limit:
                 reason = (
                     f"the message is longer than {limit} bytes; first send a short one with a token"
                 )
@@ -236,13 +235,17 @@ class Channel:
         self._bodies_bytes += size
         if type(route) is Stream:
             self._watches.add(id)
+        if self.connection.owner:
+            size += len(item.call) + (0 if item.headers is None else sum(map(len, fields.values())))
+            if size > LARGE_BYTES and not operation.count_bytes(size):
+                return
         operation.start(item.body, replies.CBOR if self.is_cbor else replies.JSON, item.key)
 
     def _check_limits(self, route: Route, size: int) -> None:
         if size > route.body_bytes_max:
             raise Problem("too_large", f"the body is longer than {route.body_bytes_max} bytes")
         if len(self._watches) >= WATCHES_MAX and type(route) is Stream:
-            self._context.hub.refused += 1
+            self._context.hub.pool.refused += 1
             detail = f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
             raise Problem("overloaded", detail)
         if self._cancelled:
@@ -329,7 +332,8 @@ class ChannelExchange(Exchange):
         self._token: int | None = None
 
     def _on_identified(self) -> None:
-        self.channel.is_identified = True
+        if is_stranger(self.connection.owner):
+            self._context.assign(self.connection, self.owner)
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         super()._submit(command, key, fingerprint)
@@ -352,8 +356,8 @@ class ChannelExchange(Exchange):
         if self.is_abandoned:
             return
         if self.connection.writing_paused:
-            # A slow client must not use up the limits of the node.
-            self._leave()
+            if self.owner == EVERYBODY:
+                self._leave()  # Without shares, a slow client would use up the limits of the node.
             step = partial(self.respond, reply)
             self.channel.postpone(partial(self._context.scheduler.defer, self, step))
             return

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 import structlog
@@ -15,14 +14,13 @@ from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.route import Stream
+from coterie.gateway.operations.scheduler import TimeShare
 from coterie.gateway.replies import CLUSTER_HEADER, Problem
 from coterie.net import websocket
 from coterie.net.http import SERVER, Connection, RequestHead
 
-_TURNS_S: Final = 0.005
-"""Time for the operations of all channels in each iteration of the event loop."""
-
 _CACHED_CALLS_MAX: Final = 2048
+_CACHED_CALL_LENGTH_MAX: Final = 512
 
 
 class ChannelHandler:
@@ -32,9 +30,8 @@ class ChannelHandler:
         self.channels: set[Channel] = set()
         self._context = context
         self._pushes = SessionPushes(context)
-        self._find_call = lru_cache(_CACHED_CALLS_MAX)(self._parse_call)
-        # Channels with work, in order of their turns.
-        self._busy: OrderedDict[Channel, None] = OrderedDict()
+        self._cached_call = lru_cache(_CACHED_CALLS_MAX)(self._parse_call)
+        self._time = TimeShare(context.loop, context.clock)
 
     async def serve(
         self, request: web.BaseRequest, head: RequestHead, connection: Connection
@@ -44,7 +41,14 @@ class ChannelHandler:
         Raises:
             Problem: the handshake is refused.
         """
-        headers = self._accept(request, head)
+        context, headers = self._context, self._accept(request, head)
+        if context.principals.is_on:
+            try:
+                principal = context.principal_of(head, connection)
+            except Problem:
+                pass  # An operation may have a token of its own.
+            else:
+                context.assign(connection, principal.name)
         response = web.StreamResponse(status=101, headers=headers)
         channel = Channel(
             self._context,
@@ -54,7 +58,7 @@ class ChannelHandler:
             is_cbor=headers.get("Sec-WebSocket-Protocol") == CBOR,
             find_call=self._find_call,
             schedule=self._schedule,
-            on_closed=self.channels.discard,
+            on_closed=self._on_closed,
         )
         await response.prepare(request)
         self.channels.add(channel)
@@ -84,8 +88,13 @@ class ChannelHandler:
             headers[CLUSTER_HEADER] = context.node.cluster_id
         return headers
 
+    def _find_call(self, call: str) -> Call:
+        """Parse a call. Most clients repeat theirs, so short ones are cached."""
+        is_short = len(call) <= _CACHED_CALL_LENGTH_MAX
+        return self._cached_call(call) if is_short else self._parse_call(call)
+
     def _parse_call(self, call: str) -> Call:
-        """Parse the method and path of an operation. Most clients repeat theirs, so the result is cached.
+        """Parse the method and path of an operation.
 
         Raises:
             Problem: there is no such operation.
@@ -106,29 +115,20 @@ class ChannelHandler:
             return route, path, query, None  # The exchange reports it, and counts it for its route.
 
     def _schedule(self, channel: Channel) -> None:
-        """Give a channel turns until it has no more work.
+        """Give a channel turns until it has no more work."""
+        self._time.add(channel.connection.owner, channel, partial(self._take_turn, channel))
 
-        Turns take a limited part of each loop iteration, so a flood delays neither the log nor the
-        keepalives of other clients.
-        """
-        if not self._busy:
-            self._context.loop.call_soon(self._run_turns)
-        self._busy[channel] = None
+    def _take_turn(self, channel: Channel) -> None:
+        try:
+            if channel.take_turn():
+                self._schedule(channel)
+        except Exception:  # noqa: BLE001 - logged; the other channels continue
+            _log.exception("a channel failed")
+            channel.connection.force_close()
 
-    def _run_turns(self) -> None:
-        busy, clock = self._busy, self._context.clock
-        until = clock() + _TURNS_S
-        while busy:
-            channel, _ = busy.popitem(last=False)
-            try:
-                if channel.take_turn():
-                    busy[channel] = None
-            except Exception:  # noqa: BLE001 - logged; the other channels continue
-                _log.exception("a channel failed")
-                channel.connection.force_close()
-            if busy and clock() >= until:
-                self._context.loop.call_soon(self._run_turns)
-                return
+    def _on_closed(self, channel: Channel) -> None:
+        self.channels.discard(channel)
+        self._time.turns.discard(channel.connection.owner, channel)
 
     def drain(self) -> None:
         """Send the clients to other nodes. Each channel is closed after its last response."""

@@ -16,9 +16,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from coterie.gateway.events.matching import EntryEvents, Filter, SubscriberIndex, message
+from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.replies import Problem
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.node.api import NodeApi
+from coterie.shares import EVERYBODY, Pool
 
 NOTIFY_EVERY_S: Final = 0.005
 """Minimum time between two examinations of new entries."""
@@ -48,10 +50,11 @@ class Watcher:
         woken: there may be new events.
     """
 
-    __slots__ = ("_hub", "cursor", "filter", "is_current", "sent", "woken")
+    __slots__ = ("_hub", "cursor", "filter", "is_current", "owner", "sent", "woken")
 
-    def __init__(self, hub: Hub, wanted: Filter, cursor: int) -> None:
+    def __init__(self, hub: Hub, wanted: Filter, cursor: int, owner: str) -> None:
         self._hub = hub
+        self.owner = owner
         self.filter = wanted
         self.cursor = cursor
         self.is_current = False
@@ -111,7 +114,8 @@ class Hub:
     Attributes:
         seen: position of the last entry that was examined.
         is_closing: refuse new watchers, and end the streams.
-        refused, cut: number of watchers that were refused, or were too slow.
+        pool: the number of watchers by owner.
+        too_slow: number of watchers that did not read.
     """
 
     def __init__(
@@ -119,7 +123,7 @@ class Hub:
     ) -> None:
         self._node = node
         self._loop = loop
-        self._watchers_max = watchers_max
+        self.pool = Pool(watchers_max)
         self._watchers: SubscriberIndex[Watcher] = SubscriberIndex()
         self._entries: deque[EntryEvents] = deque(maxlen=ENTRIES_KEPT)
         self._unsubscribe = node.on_applied(self._on_applied)
@@ -127,7 +131,6 @@ class Hub:
         self._notified_at = float("-inf")
         self.seen = node.machine.index
         self.is_closing = False
-        self.refused = 0
         self.too_slow = 0
 
     def __len__(self) -> int:
@@ -138,31 +141,28 @@ class Hub:
         """Event log of the node. It is replaced when the node loads a snapshot."""
         return self._node.machine.history
 
-    def enter(self, wanted: Filter, after: int | None) -> Watcher:
+    def enter(self, wanted: Filter, after: int | None, owner: str = EVERYBODY) -> Watcher:
         """Add a watcher. Call `leave` when it ends.
 
         Args:
             after: start after this position; None: now.
 
         Raises:
-            Problem: `overloaded` or `shutting_down`.
+            Problem: there are too many, or the node shuts down.
         """
         if self.is_closing:
             raise Problem("shutting_down", "this node is shutting down; watch another one")
-        if len(self) >= self._watchers_max:
-            self.refused += 1
-            raise Problem(
-                "overloaded",
-                f"this node has {self._watchers_max} watchers; try another one, or again in a moment",
-            )
+        if not self.pool.take(owner):
+            raise refusal(self.pool, owner, "watchers")
         self._dispatch()
-        watcher = Watcher(self, wanted, self.seen if after is None else after)
+        watcher = Watcher(self, wanted, self.seen if after is None else after, owner)
         self._watchers.enter(watcher, wanted)
         return watcher
 
     def leave(self, watcher: Watcher) -> None:
         """Remove a watcher."""
         self._watchers.leave(watcher)
+        self.pool.add(watcher.owner, -1)
         if not self._watchers:
             self._entries.clear()
 

@@ -8,15 +8,17 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from coterie.gateway.auth.passes import Passes
-from coterie.gateway.auth.principals import Principals
+from coterie.gateway.auth.principals import Principal, Principals
 from coterie.gateway.events.watchers import Hub
-from coterie.gateway.operations.lanes import RequestLimits
+from coterie.gateway.operations.lanes import RequestLimits, refusal
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
+from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import Problem
 from coterie.net import browsers
-from coterie.net.http import RequestHead
+from coterie.net.http import Connection, RequestHead
+from coterie.net.limits import Limits
 from coterie.node.api import NodeApi
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import RouteMetrics
@@ -50,6 +52,8 @@ class Context:
     router: Router[Route]
     scheduler: Scheduler
     admission: RequestLimits
+    connections: Limits
+    usage: Usage
     route_metrics: Mapping[tuple[str, str], RouteMetrics]
     unrouted_metrics: RouteMetrics
     sampler: Sampler
@@ -91,6 +95,20 @@ class Context:
             self.router.find("/".join([*parts[:3], "name", *parts[end:]]))
             for end in range(5, len(parts) + 1)
         )
+
+    def principal_of(self, head: RequestHead, connection: Connection) -> Principal:
+        """Return the principal of a request; see `Principals.find`."""
+        authorization = head.field(b"authorization")
+        return self.principals.find(self.node.machine.access, authorization, connection.names)
+
+    def assign(self, connection: Connection, owner: str) -> None:
+        """Count a connection for an owner.
+
+        Raises:
+            Problem: the owner has its share of the connections already.
+        """
+        if owner != connection.owner and not connection.identify(owner):
+            raise refusal(self.connections.pool, owner, "connections")
 
     def check_sender(self, head: RequestHead, *, reads_are_safe: bool = True) -> None:
         """Check that a request is from no other web site, and for no other cluster.

@@ -1,53 +1,76 @@
-"""Limits of requests in progress.
+"""Limits of requests in progress, and of their rate. Each principal has its share; see `coterie.shares`.
 
-Refusing requests early keeps the others fast. Keepalives have a limit of their own, because a client
-whose keepalives are refused can lose everything it holds.
+Refusing requests early keeps the others fast. Keepalives and releases have a limit of their own, because a
+client whose keepalives are refused can lose everything it holds.
 """
 
 from __future__ import annotations
 
-from coterie.gateway.operations.route import Lane
+import math
+from typing import Final
+
 from coterie.gateway.replies import Problem
+from coterie.shares import EVERYBODY, Pool, is_stranger
+
+BURST_S: Final = 1.0
+"""A principal may send the requests of this time at once."""
+
+
+def refusal(pool: Pool, owner: str, what: str) -> Problem:
+    """Return the response to an owner that has no room in a pool.
+
+    Args:
+        what: the contents of the pool, such as "waiting requests".
+    """
+    hint = "try again in a moment, or another node"
+    if owner == EVERYBODY:
+        return Problem("overloaded", f"this node has {pool.limit} {what}; {hint}")
+    if is_stranger(owner):
+        return Problem("share_exceeded", f"too many {what} without a valid token; {hint}")
+    used = pool.used.get(owner, 0)
+    return Problem(
+        "share_exceeded",
+        f'"{owner}" has {used} {what} at this node, as many as remain for all others; {hint}',
+    )
 
 
 class RequestLimits:
-    """Counts the requests in progress, and refuses those above a limit.
+    """The requests in progress.
 
     Args:
         requests_max: ordinary requests.
-        keepalives_max: keepalives.
+        keepalives_max: keepalives and releases.
         waits_max: requests that may wait, for example for a lock.
+        bytes_max: size of the large requests of principals.
+
+    Attributes:
+        lanes: by the number of a `Lane`; health checks have no limit.
+        refused: number of requests that were refused by the limits of a channel.
     """
 
-    __slots__ = ("_in_progress", "_max", "refused")
+    __slots__ = ("_due", "bytes", "lanes", "rate_limited", "refused")
 
-    def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int):
-        # By the number of the lane; health checks have no limit.
-        self._max = (requests_max, waits_max, keepalives_max)
-        self._in_progress = [0, 0, 0]
-        self.refused = 0
+    def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int, bytes_max: int):
+        self.lanes = (Pool(requests_max), Pool(waits_max), Pool(keepalives_max))
+        self.bytes = Pool(bytes_max)
+        self.refused = self.rate_limited = 0
+        # By principal: the time at which its requests so far would have been sent at its rate.
+        self._due: dict[str, float] = {}
 
-    def enter(self, lane: Lane) -> None:
-        """Count a request. Call `leave` when it ends.
+    def count_rate(self, principal: str, rate: int, requests: int, now: float) -> None:
+        """Count requests of a principal that may send `rate` per second.
+
+        Source: the generic cell rate algorithm (ITU-T I.371), which equals a token bucket.
 
         Raises:
-            Problem: `overloaded`; the request was not counted.
+            Problem: `rate_limited`; they were not counted.
         """
-        count = self._in_progress[lane]
-        if count >= self._max[lane]:
-            self.refused += 1
+        due = max(self._due.get(principal, now), now)
+        if (early_s := due + 1 / rate - now - BURST_S) > 1e-9:
+            self.rate_limited += 1
             raise Problem(
-                "overloaded",
-                f"this node has {self._max[lane]} {lane.name.lower()} requests in progress; "
-                "try again in a moment, or another node",
+                "rate_limited",
+                f'"{principal}" may send {rate} requests per second to each node; send fewer',
+                headers={"Retry-After": str(math.ceil(early_s))},
             )
-        self._in_progress[lane] = count + 1
-
-    def leave(self, lane: Lane) -> None:
-        """Stop counting a request."""
-        self._in_progress[lane] -= 1
-
-    @property
-    def in_progress(self) -> dict[str, int]:
-        """Number of requests in progress, by name of the lane."""
-        return {Lane(number).name.lower(): count for number, count in enumerate(self._in_progress)}
+        self._due[principal] = due + requests / rate

@@ -38,6 +38,7 @@ _IRREGULAR: Final = {
     "POST /v1/pools/{pool}/finish": "finishTasks",
     "POST /v1/pools/{pool}/release": "releaseTasks",
     "GET /v1/whoami": "getIdentity",
+    "GET /v1/usage": "getUsage",
     "POST /v1/batch": "runBatch",
     "GET /v1/watch": "watchEvents",
     "GET /v1/explain": "explainWait",

@@ -20,6 +20,7 @@ from coterie.gateway.auth.passes import Passes
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
 from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, PathReader, QueryReader
+from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
@@ -35,6 +36,11 @@ class Lane(IntEnum):
     WAIT = 1
     KEEPALIVE = 2
     FREE = 3
+
+    @property
+    def contents(self) -> str:
+        """Its requests, for messages."""
+        return f"{self.name.lower()} requests in progress"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -144,11 +150,12 @@ class Write(Route):
 
 @dataclass(frozen=True, slots=True)
 class ReadContext:
-    """Local state, estimated cluster time, and signing keys, for views."""
+    """Local state, estimated cluster time, signing keys, and the use of this node, for views."""
 
     machine: Machine
     now_ms: int
     passes: Passes
+    usage: Usage
 
 
 View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]

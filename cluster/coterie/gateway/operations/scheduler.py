@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
 
 from coterie.net.http import Connection
 from coterie.node.pending import Reply
+from coterie.shares import EVERYBODY, Turns
 
 _DEFERRED_S: Final = 0.005
-"""Time for deferred steps in each iteration of the event loop."""
+"""Time for the steps of one `TimeShare` in each iteration of the event loop."""
 
 _SLOW_S: Final = 0.02
-"""Duration of a slow read."""
+"""Duration of a slow step."""
 
 _SLOW_MAX: Final = 1_000
 _PAUSE: Final = 5
@@ -28,10 +30,57 @@ class Scheduled(Protocol):
 
     connection: Connection
     is_abandoned: bool
+    owner: str
 
     @property
     def read_path(self) -> str | None: ...
     def respond(self, reply: Reply) -> None: ...
+
+
+class TimeShare:
+    """Runs steps in a limited part of each loop iteration, so that they delay neither the log nor the peers.
+
+    Owners get the same time. A step cannot be interrupted, so after a slow one, its owner pauses for as
+    long as it took: like every pool, the time is at most half its own.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
+        self.turns: Turns[object, Callable[[], None]] = Turns()
+        self._loop = loop
+        self._clock = clock
+        self._is_running = False
+
+    def add(self, owner: str, key: object, step: Callable[[], None]) -> None:
+        """Run a step in a turn of its owner, unless one with this key is waiting. It must not raise."""
+        self.turns.add(owner, key, step)
+        if not self._is_running:
+            self._run_soon()
+
+    def _run_soon(self) -> None:
+        self._is_running = True
+        self._loop.call_soon(self._run)
+
+    def _run(self) -> None:
+        turns, clock = self.turns, self._clock
+        now = clock()
+        until = now + _DEFERRED_S
+        while (turn := turns.pop()) is not None:
+            owner, _, step = turn
+            step()
+            began, now = now, clock()
+            if now - began > _SLOW_S and owner != EVERYBODY:
+                self._loop.call_later(now - began, self._resume, owner)
+            else:
+                turns.done(owner, now - began)
+            if now >= until:
+                self._run_soon()
+                return
+        self._is_running = False
+
+    def _resume(self, owner: str) -> None:
+        self.turns.done(owner, 0.0)
+        if not self._is_running:
+            self._run_soon()
 
 
 class Scheduler:
@@ -43,10 +92,11 @@ class Scheduler:
         self._due: list[tuple[Scheduled, Reply]] = []
         self._after: deque[Callable[[], None]] = deque()
         self._is_responding = False
-        self._deferred: deque[tuple[Scheduled, Callable[[], None]]] = deque()
-        # Duration of slow reads in seconds, by path, and the time of the next one.
-        self._slow: dict[str | None, float] = {}
-        self._slow_at = 0.0
+        self._deferred = TimeShare(loop, clock)
+        # Owner and path of the reads that were slow the last time, and such reads that wait.
+        self._slow: set[tuple[str, str | None]] = set()
+        self._slow_reads: Turns[Scheduled, Callable[[], None]] = Turns()
+        self._is_pausing = False
 
     def respond_later(self, exchange: Scheduled, reply: Reply) -> None:
         """Respond with a reply of the node, after its round.
@@ -87,33 +137,39 @@ class Scheduler:
     def defer(self, exchange: Scheduled, step: Callable[[], None]) -> None:
         """Run a step that may take milliseconds, such as reading a long list.
 
-        Deferred steps take a limited part of each loop iteration, so that they do not delay keepalives,
-        the log and the peers. Reads that took too long the last time also have pauses between them.
+        Reads that took too long the last time have pauses between them.
         """
-        seconds = self._slow.get(exchange.read_path)
-        if seconds is not None:
-            self._slow_at = max(self._loop.time(), self._slow_at + _PAUSE * seconds)
-            self._loop.call_at(self._slow_at, self._run, exchange, step)
-            return
-        if not self._deferred:
-            self._loop.call_soon(self._run_deferred)
-        self._deferred.append((exchange, step))
+        self._deferred.add(exchange.owner, exchange, partial(self._run_or_queue, exchange, step))
 
-    def _run_deferred(self) -> None:
-        deferred, clock = self._deferred, self._clock
-        until = clock() + _DEFERRED_S
-        while deferred and clock() < until:
-            exchange, step = deferred.popleft()
-            if exchange.read_path in self._slow:
-                self.defer(exchange, step)
-            else:
-                self._run(exchange, step)
-        if deferred:
-            self._loop.call_soon(self._run_deferred)
+    def cancel(self, exchange: Scheduled) -> None:
+        """Drop the deferred step of an exchange, if it has one."""
+        self._deferred.turns.discard(exchange.owner, exchange)
+        self._slow_reads.discard(exchange.owner, exchange)
 
-    def _run(self, exchange: Scheduled, step: Callable[[], None]) -> None:
+    def _run_or_queue(self, exchange: Scheduled, step: Callable[[], None]) -> None:
+        if (exchange.owner, exchange.read_path) in self._slow:
+            self._slow_reads.add(exchange.owner, exchange, step)
+            self._pause(0.0)
+        else:
+            self._run(exchange, step)
+
+    def _pause(self, seconds: float) -> None:
+        """Run the next slow read after a pause, unless one has begun."""
+        if not self._is_pausing:
+            self._is_pausing = True
+            self._loop.call_later(seconds, self._run_slow_read)
+
+    def _run_slow_read(self) -> None:
+        self._is_pausing = False
+        if (turn := self._slow_reads.pop()) is not None:
+            owner, exchange, step = turn
+            self._slow_reads.done(owner, self._run(exchange, step))
+            self._pause(0.0)
+
+    def _run(self, exchange: Scheduled, step: Callable[[], None]) -> float:
+        """Run a step, and return its duration in seconds."""
         if exchange.is_abandoned:
-            return  # The client has disconnected.
+            return 0.0  # The client has disconnected.
         began = self._clock()
         try:
             step()
@@ -124,10 +180,11 @@ class Scheduler:
         if seconds > _SLOW_S and exchange.read_path is not None:
             if len(self._slow) >= _SLOW_MAX:
                 self._slow.clear()
-            self._slow[exchange.read_path] = seconds
-            self._slow_at = max(self._slow_at, self._loop.time())
+            self._slow.add((exchange.owner, exchange.read_path))
+            self._pause(_PAUSE * seconds)
         elif self._slow:
-            self._slow.pop(exchange.read_path, None)
+            self._slow.discard((exchange.owner, exchange.read_path))
+        return seconds
 
 
 _log = structlog.get_logger("coterie.gateway")

@@ -24,7 +24,13 @@ STALE_HEADER: Final = "Coterie-Stale-Ms"
 
 # Problem codes of all operations, and of those that need the cluster.
 COMMON_CODES: Final = ("bad_request", "too_large", "unsupported_media_type", "overloaded")
-ACCESS_CODES: Final = ("access_token_missing", "access_token_invalid", "forbidden")
+ACCESS_CODES: Final = (
+    "access_token_missing",
+    "access_token_invalid",
+    "forbidden",
+    "share_exceeded",
+    "rate_limited",
+)
 CLUSTER_CODES: Final = ("no_leader", "timeout")
 
 
@@ -100,7 +106,7 @@ class Problem(Exception):
     def response(self, is_cbor: bool) -> Response:
         """Return the response that reports it."""
         fields = tuple(self.headers.items())
-        if self.kind.retry_after_s is not None:
+        if self.kind.retry_after_s is not None and "Retry-After" not in self.headers:
             fields += (("Retry-After", str(self.kind.retry_after_s)),)
         raw = encode(self.document(), is_cbor), PROBLEM_CBOR if is_cbor else PROBLEM_JSON
         return Response(self.status, raw=raw, fields=fields)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.access import (
     JOB_BYTES,
     OPERATIONS,
+    SHARES_SHOWN_MAX,
     PrincipalView,
     QuotaPage,
     RolePage,
@@ -12,13 +13,14 @@ from coterie.api.access import (
     SetRole,
     SetToken,
     TokenPage,
+    UsageView,
 )
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Command
 from coterie.gateway.auth.principals import KINDS
 from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
-from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.route import Lane, ReadContext
 from coterie.gateway.operations.views import page_of
 
 # The routes.
@@ -30,6 +32,13 @@ def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
     """Return the principal of the request."""
     principal = request.principal
     return PrincipalView(principal.name, principal.roles, principal.rights)
+
+
+def usage(context: ReadContext, request: ParsedRequest) -> UsageView:
+    """Return the shares of the client, or the largest ones."""
+    usage, principal = context.usage, request.principal
+    shares = usage.largest(SHARES_SHOWN_MAX) if request.query["all"] else usage.of(principal.name)
+    return UsageView(usage.node, principal.rate, list(shares))
 
 
 def _set_quota(request: ParsedRequest) -> SetQuota:
@@ -54,7 +63,7 @@ def _set_role(request: ParsedRequest) -> SetRole:
             raise bad_request(
                 f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
             )
-    return SetRole(check_name(request.path["role"], "role"), rights)
+    return SetRole(check_name(request.path["role"], "role"), rights, request.body.rate)
 
 
 def _set_token(request: ParsedRequest) -> Command:
@@ -71,10 +80,13 @@ ROUTES = routes(
         "GET /v1/tokens": page_of("access.tokens", TokenPage),
         "GET /v1/quotas": page_of("access.quotas", QuotaPage),
         "GET /v1/whoami": whoami,
+        "GET /v1/usage": usage,
     },
     makers={
         "PUT /v1/quotas/{objects}": _set_quota,
         "PUT /v1/roles/{role}": _set_role,
         "PUT /v1/tokens/{id}": _set_token,
     },
+    # A client needs it most when it has no room for ordinary requests.
+    more={"GET /v1/usage": {"lane": Lane.KEEPALIVE}},
 )

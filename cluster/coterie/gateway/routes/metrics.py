@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from pathlib import Path
 
 import msgspec
@@ -12,12 +13,17 @@ import msgspec
 from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.lanes import RequestLimits
-from coterie.net.limits import BUFFERS, Limits
+from coterie.gateway.operations.route import Lane
+from coterie.gateway.operations.usage import Usage
+from coterie.net.limits import BUFFERS, UNSENT, Limits
 from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
 from coterie.node.settings import SYNC_BOUNDS_S
 from coterie.replication.engine import Engine
 from coterie.telemetry.metrics import MetricValue
+
+_SHARES_MAX = 10
+"""Principals of each pool that have their own series."""
 
 
 def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
@@ -139,14 +145,20 @@ def gateway_metrics(
     connections: Limits, admission: RequestLimits, hub: Hub, channels: int
 ) -> Iterator[MetricValue]:
     """Yield the metrics of the HTTP server."""
+    received, unsent = {BUFFERS, connections.received}, {UNSENT, connections.unsent}
     yield MetricValue("coterie_http_connections", "Open connections.", len(connections))
     yield MetricValue("coterie_http_channels", "Open connections that are channels.", channels)
-    for lane, count in admission.in_progress.items():
+    for number, lane in enumerate(admission.lanes):
+        labels = {"lane": Lane(number).name.lower()}
         yield MetricValue(
-            "coterie_http_in_progress", "Requests in progress, by lane.", count, {"lane": lane}
+            "coterie_http_in_progress", "Requests in progress, by lane.", lane.total, labels
         )
+    refused = admission.refused + sum(pool.refused for pool in (*admission.lanes, admission.bytes))
+    yield _counter("coterie_http_refused", "Requests refused because of a limit.", refused)
     yield _counter(
-        "coterie_http_refused", "Requests refused because of a limit.", admission.refused
+        "coterie_http_rate_limited",
+        "Requests refused because of the rate of a role.",
+        admission.rate_limited,
     )
     yield _counter(
         "coterie_http_connections_refused",
@@ -161,24 +173,62 @@ def gateway_metrics(
     yield MetricValue(
         "coterie_buffered_request_bytes",
         "Memory of incomplete requests on all ports.",
-        BUFFERS.bytes,
+        sum(buffers.pool.total for buffers in received),
     )
     yield _counter(
         "coterie_buffered_requests_evicted",
         "Connections closed because incomplete requests used too much memory.",
-        BUFFERS.evicted,
+        sum(buffers.evicted for buffers in received),
+    )
+    yield MetricValue(
+        "coterie_unsent_bytes",
+        "Memory of responses that their clients have not read.",
+        sum(buffers.pool.total for buffers in unsent),
+    )
+    yield _counter(
+        "coterie_unsent_evicted",
+        "Connections closed because unread responses used too much memory.",
+        sum(buffers.evicted for buffers in unsent),
     )
     yield MetricValue("coterie_http_watchers", "Streams of events.", len(hub))
     yield _counter(
         "coterie_http_watchers_refused",
         "Streams of events refused because of the limit.",
-        hub.refused,
+        hub.pool.refused,
     )
     yield _counter(
         "coterie_http_watchers_cut",
         "Streams of events ended because their clients read too slowly.",
         hub.too_slow,
     )
+
+
+def share_metrics(usage: Usage) -> Iterator[MetricValue]:
+    """Yield the use of each pool, and the shares of the principals that use the most."""
+    pools = usage.pools()
+    for name, meaning, value_of in (
+        ("coterie_shared_limit", "Size of a pool that clients share.", attrgetter("limit")),
+        ("coterie_shared_used", "Use of a pool by all clients.", attrgetter("total")),
+        ("coterie_shared_anonymous", "Use by clients without a token.", attrgetter("of_strangers")),
+    ):
+        for pool in pools:
+            yield MetricValue(name, meaning, value_of(pools[pool]), {"pool": pool})
+    shares = [share for share in usage.largest(_SHARES_MAX) if share.principal]
+    for name, meaning, value_of in (
+        (
+            "coterie_principal_used",
+            "Use of a pool by one of its largest users.",
+            attrgetter("used"),
+        ),
+        (
+            "coterie_principal_limit",
+            "How much of a pool a principal may use now.",
+            attrgetter("limit"),
+        ),
+    ):
+        for share in shares:
+            labels = {"pool": share.pool, "principal": share.principal}
+            yield MetricValue(name, meaning, value_of(share), labels)
 
 
 def _counter(name: str, meaning: str, value: int) -> MetricValue:

@@ -42,6 +42,7 @@ class _RoleRecord(Record):
 
     role: str
     rights: tuple[str, ...]
+    rate: int | None = None
 
 
 class _QuotaRecord(Record):
@@ -64,14 +65,26 @@ class AccessToken(Record):
 
 
 class Roles:
-    """The rights of each role, by name."""
+    """The rights of each role by name, and the rates of those that have one."""
 
     def __init__(self) -> None:
         self.names: SortedDict[str, tuple[str, ...]] = SortedDict()
+        self.rates: dict[str, int] = {}
+
+    def set(self, name: str, rights: tuple[str, ...], rate: int | None) -> None:
+        """Create or replace a role."""
+        self.names[name] = rights
+        self.rates.pop(name, None)
+        if rate is not None:
+            self.rates[name] = rate
+
+    def rate_of(self, roles: Iterable[str]) -> int | None:
+        """Return the lowest rate of these roles; None if none has a rate."""
+        return min((self.rates[role] for role in roles if role in self.rates), default=None)
 
     def view(self, name: str, now_ms: int) -> RoleView:
         """Return a role that exists."""
-        return RoleView(name, self.names[name])
+        return RoleView(name, self.names[name], self.rates.get(name))
 
 
 class AccessTokens:
@@ -122,14 +135,15 @@ class Access(Primitive):
         limit = self._core.at_level(ROLES_MAX)
         if command.role not in roles and len(roles) >= limit:
             return QueueFull("roles", limit)
-        roles[command.role] = command.rights
+        self.roles.set(command.role, command.rights, command.rate)
         self.revision += 1
-        return RoleSet(command.role, command.rights)
+        return RoleSet(command.role, command.rights, command.rate)
 
     def delete_role(self, command: DeleteRole, _: RequestId) -> Outcome:
         """Delete a role."""
         if self.roles.names.pop(command.role, None) is None:
             return RoleNotFound(command.role)
+        self.roles.rates.pop(command.role, None)
         self.revision += 1
         return RoleDeleted(command.role)
 
@@ -169,12 +183,12 @@ class Access(Primitive):
 
     def _dump_roles(self) -> WeightedRows:
         for role, rights in self.roles.names.items():
-            yield 1 + len(rights), [role, list(rights)]
+            yield 1 + len(rights), [role, list(rights), self.roles.rates.get(role)]
 
     def _load_roles(self, records: Iterable[_RoleRecord], restoring: Restoring) -> None:
         for record in records:
             must(record.role not in self.roles.names, "two roles have one name")
-            self.roles.names[record.role] = record.rights
+            self.roles.set(record.role, record.rights, record.rate)
 
     def _dump_tokens(self) -> WeightedRows:
         for token in self.tokens.names.values():

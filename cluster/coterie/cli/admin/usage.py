@@ -1,0 +1,32 @@
+"""`coterie usage`: how much of a node's capacity you use, or who uses the most."""
+
+from __future__ import annotations
+
+from coterie.api.access import OPERATIONS
+from coterie.cli.support.derived import derived
+from coterie.cli.support.verbs import FieldValues, Verb, command_alone
+from coterie.client.rpc import operations
+
+
+def _brief(share: FieldValues) -> FieldValues:
+    address = share["address"]
+    return share if address is None else share | {"principal": f"(no token) {address}"}
+
+
+[VERB] = derived(
+    OPERATIONS,
+    Verb(
+        name="usage",
+        operation=operations.get_usage,
+        items="shares",
+        columns=("pool", "principal", "used", "limit"),
+        id_field="pool",
+        brief=_brief,
+        details="A principal may take at most as much of each pool as remains for the others, so its limit "
+        "changes with their use. Each node has its own pools, except for memory-bytes; select the node "
+        "with --endpoints.",
+        examples=("coterie usage", "coterie usage --all"),
+    ),
+)
+
+command = command_alone(VERB)

@@ -1,0 +1,44 @@
+"""Who uses how much of each pool of a node; see `coterie.shares`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from heapq import nlargest
+from typing import Final
+
+from coterie.api.access import ShareView
+from coterie.shares import STRANGERS, Pool, is_stranger
+
+ANONYMOUS: Final = "anonymous-connections"
+"""The pool in which only clients without a token have shares."""
+
+
+class Usage:
+    """The pools of a node.
+
+    Args:
+        pools: returns them by name.
+    """
+
+    def __init__(self, node: str = "", pools: Callable[[], Mapping[str, Pool]] = dict) -> None:
+        self.node = node
+        self.pools = pools
+
+    def of(self, owner: str) -> list[ShareView]:
+        """Return the shares of one owner, also those that it does not use."""
+        return [
+            _view(name, pool, owner) for name, pool in self.pools().items() if name != ANONYMOUS
+        ]
+
+    def largest(self, most: int) -> Iterator[ShareView]:
+        """Iterate over the largest shares of each pool."""
+        for name, pool in self.pools().items():
+            for owner in nlargest(most, pool.used, pool.used.__getitem__):
+                yield _view(name, pool, owner)
+
+
+def _view(name: str, pool: Pool, owner: str) -> ShareView:
+    used, limit = pool.used.get(owner, 0), pool.limit_of(owner)
+    if is_stranger(owner):
+        return ShareView(name, "", owner.removeprefix(STRANGERS), used, limit)
+    return ShareView(name, owner, None, used, limit)
