@@ -41,6 +41,7 @@ TIMERS = (
     "node/driver.py",
     "peers/transport.py",
     "net/http.py",
+    "net/listener.py",
     "gateway/operations/scheduler.py",
     "gateway/events/watchers.py",
     "fronts/shared/node_client.py",

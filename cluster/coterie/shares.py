@@ -28,9 +28,6 @@ ROOT: Final = "root"
 STRANGERS: Final = "\0"
 """The owners of clients without a token begin with this character, which no name contains."""
 
-_ALLOWANCE_PART: Final = 16
-"""The allowance of strangers and the reserve of root are this part of a pool."""
-
 
 def stranger(host: str) -> str:
     """Return the owner of a client without a token, given its IP address.
@@ -56,6 +53,9 @@ def share(used: int, free: int) -> int:
 class Pool:
     """How much each owner uses of something that is limited.
 
+    Args:
+        allowance: the limit of all strangers together, and the reserve of root; by default a sixteenth.
+
     Attributes:
         total: the sum of all owners.
         used: by owner, without those that use nothing.
@@ -63,17 +63,13 @@ class Pool:
         refused: how often `take` has returned False.
     """
 
-    __slots__ = ("limit", "of_strangers", "refused", "total", "used")
+    __slots__ = ("allowance", "limit", "of_strangers", "refused", "total", "used")
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, allowance: int = 0) -> None:
         self.limit = limit
+        self.allowance = allowance or max(limit // 16, 1)
         self.total = self.of_strangers = self.refused = 0
         self.used: dict[str, int] = {}
-
-    @property
-    def allowance(self) -> int:
-        """The limit of all strangers together, and the reserve of root."""
-        return max(self.limit // _ALLOWANCE_PART, 1)
 
     def limit_of(self, owner: str) -> int:
         """Return how much an owner may have now. It changes with the use of the others."""

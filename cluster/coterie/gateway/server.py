@@ -298,7 +298,7 @@ def _connection_limits(settings: GatewaySettings, clock: Callable[[], float]) ->
         idle_timeout_s=settings.idle_timeout_ms / 1000,
         clock=clock,
         has_principals=is_on,
-        received=Buffers(settings.fitted(BUFFERED_BYTES_MAX, 1, 16)) if is_on else BUFFERS,
+        received=Buffers(settings.fitted(BUFFERED_BYTES_MAX, 1, 8)) if is_on else BUFFERS,
         unsent=Buffers(settings.fitted(UNSENT_BYTES_MAX, 1, 16)) if is_on else UNSENT,
     )
 

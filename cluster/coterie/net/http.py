@@ -21,9 +21,9 @@ import msgspec
 import structlog
 from aiohttp import StreamReader, web
 
-from coterie.net.keepalive import keep_alive
 from coterie.net.limits import UNCOUNTED_BYTES, Limits
-from coterie.net.tls import Handshake, lacks_certificate, names_in
+from coterie.net.listener import Listener
+from coterie.net.tls import lacks_certificate, names_in
 from coterie.shares import EVERYBODY, Pool, Turns
 
 SERVER: Final = "Coterie"
@@ -47,13 +47,15 @@ _TURNS_PER_ITERATION: Final = 8
 _STARTS_PER_ITERATION: Final = 256
 """With access control, the requests that start without a turn in one loop iteration, shared by all owners."""
 
+_NEW: Final = "\n"
+"""The owner of the starts of new connections. No principal has this name."""
+
 _WRITE_BUFFER_BYTES: Final = 16 * 1024
 """With access control, a connection pauses and is counted if it has more unsent bytes."""
 
 _LENGTH_DIGITS_MAX: Final = 19
 _SWEEPS_PER_TIMEOUT: Final = 8
 _CLOSE_S: Final = 1.0
-_BACKLOG: Final = 1024
 
 
 class HttpError(Exception):
@@ -161,7 +163,7 @@ class HttpServer:
             lambda request: cast(Connection, request.protocol).respond(request),
             handler_cancellation=True,
         )
-        self._listening: list[asyncio.Server] = []
+        self._listener = Listener(limits, self.accept)
         self._sweeper: asyncio.Task[None] | None = None
         self._turns: Turns[Connection, Callable[[], None]] = Turns()
         self._has_turns = False
@@ -170,7 +172,7 @@ class HttpServer:
     @property
     def addresses(self) -> list[tuple[str, int]]:
         """Host and port of every socket; ephemeral ports are known after `start`."""
-        return [sock.getsockname()[:2] for server in self._listening for sock in server.sockets]
+        return self._listener.addresses
 
     async def start(self, host: str | None, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on one more address.
@@ -178,14 +180,9 @@ class HttpServer:
         Raises:
             OSError: the address is in use or does not belong to this machine.
         """
-        loop = asyncio.get_running_loop()
-        accept = self.accept if tls is None else lambda: Handshake(tls, self.limits, self.accept)
-        listener = await loop.create_server(accept, host, port, backlog=_BACKLOG)
-        for listening in listener.sockets:
-            keep_alive(listening)
-        self._listening.append(listener)
+        await self._listener.start(host, port, tls)
         if self._sweeper is None:
-            self._sweeper = loop.create_task(self._sweep())
+            self._sweeper = asyncio.create_task(self._sweep())
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
@@ -233,19 +230,17 @@ class HttpServer:
     def drain(self) -> None:
         """Accept no new connections, and close each connection after its next response."""
         self.is_draining = True
-        for listener in self._listening:
-            listener.close()
+        self._listener.close()
 
     async def stop(self, grace_s: float) -> None:
         """Wait up to `grace_s` for requests in progress, then close all connections."""
         self.drain()
+        await self._listener.stop()
         closed = []
         for each in self.limits:
             if isinstance(each, Connection):
                 closed.append(each.closed)
                 each.close_after_response()
-            else:
-                each.force_close()  # The client has not completed its TLS handshake.
         if closed:
             await asyncio.wait(closed, timeout=grace_s)
             for each in self.limits:
@@ -620,7 +615,9 @@ class Connection(web.RequestHandler):
         self._limit_buffer()
 
     def _may_start(self) -> bool:
-        return not self._is_scheduled and self._server.may_start(self.owner)
+        # A first request may have a token, so it must not wait behind those of known strangers.
+        owner = self.owner if self.first_request.done() else _NEW
+        return not self._is_scheduled and self._server.may_start(owner)
 
     def _pass_head(self, step_bytes: int) -> bool:
         """Pass data up to the end of a head; return whether the client must send more."""

@@ -87,7 +87,8 @@ class Buffers:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        self.pool = Pool(bytes_max)
+        # The first request of every connection arrives before its token is checked.
+        self.pool = Pool(bytes_max, allowance=bytes_max // 2)
         self.evicted = 0
         self._owners = Owners()
         self._sizes: dict[Closable, int] = {}
@@ -108,6 +109,11 @@ class Buffers:
                 self._remove(slowest)
                 self.evicted += 1
                 slowest.force_close()
+
+    def move(self, connection: Closable, owner: str) -> None:
+        """Count the bytes of a connection for another owner."""
+        if connection in self._sizes:
+            self.update(connection, self._sizes[connection], owner)
 
     def _connection_to_close(self, owner: str) -> Closable | None:
         # The last connection stays, because one large message may exceed a share.
@@ -230,6 +236,8 @@ class Limits:
             return False
         if connection in self._open:
             self._set_owner(connection, owner)
+            self.received.move(connection, owner)
+            self.unsent.move(connection, owner)
         return True
 
     def _set_owner(self, connection: Closable, owner: str | None) -> None:

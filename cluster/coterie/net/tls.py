@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Final, cast
+from typing import Final
 
 from coterie.net.limits import Limits
 
@@ -39,44 +38,33 @@ def lacks_certificate(connection: asyncio.BaseTransport | asyncio.StreamWriter) 
     )
 
 
-class Handshake(asyncio.Protocol):
+class Handshake:
     """A new connection until TLS is established.
 
     It counts as a connection from the start, so that clients cannot use up the descriptors with incomplete
     handshakes.
 
     Args:
-        make: returns the protocol for the time after the handshake.
+        peer: the address of the client.
     """
 
-    def __init__(
-        self, context: ssl.SSLContext, limits: Limits, make: Callable[[], asyncio.Protocol]
-    ):
-        self._context = context
+    def __init__(self, client: socket.socket, peer: object, limits: Limits):
+        self._socket = client
         self._limits = limits
-        self._make = make
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start the handshake."""
-        # `loop.start_tls` is not used, because uvloop may already read from this transport. Closing it
-        # leaves the connection open, as there is another descriptor.
-        with contextlib.suppress(OSError):
-            self._socket = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
-            self._limits.opened(self, self._limits.owner_at(transport.get_extra_info("peername")))
-            self._task = asyncio.get_running_loop().create_task(self._run())
-        cast(asyncio.Transport, transport).abort()
+        limits.opened(self, limits.owner_at(peer))
 
     def force_close(self) -> None:
         """Close the connection."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
-    async def _run(self) -> None:
+    async def run(self, context: ssl.SSLContext, make: Callable[[], asyncio.Protocol]) -> None:
+        """Establish TLS, and pass the connection to a new protocol."""
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
-                self._make,
+                make,
                 self._socket,
-                ssl=self._context,
+                ssl=context,
                 ssl_handshake_timeout=HANDSHAKE_S,
                 ssl_shutdown_timeout=CLOSE_S,
             )

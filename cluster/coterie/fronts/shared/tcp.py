@@ -12,9 +12,9 @@ from typing import Final, TypeAlias, cast
 import structlog
 
 from coterie.host.clock import monotonic
-from coterie.net.keepalive import keep_alive
 from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES, Limits
-from coterie.net.tls import Handshake, lacks_certificate
+from coterie.net.listener import Listener
+from coterie.net.tls import lacks_certificate
 
 Serve: TypeAlias = Callable[["ClientReader", asyncio.StreamWriter], Awaitable[None]]
 """Serves one connection, which is closed afterwards. It is cancelled when the server stops."""
@@ -99,13 +99,13 @@ class TcpServer:
         self._limits = Limits(
             limit=connections_max, head_timeout_s=math.inf, idle_timeout_s=math.inf, clock=monotonic
         )
-        self._listening: list[asyncio.Server] = []
+        self._listener = Listener(self._limits, self._accept)
         self._open: set[asyncio.Task[None]] = set()
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
         """Host and port of every listening socket."""
-        return [sock.getsockname()[:2] for server in self._listening for sock in server.sockets]
+        return self._listener.addresses
 
     @property
     def connections(self) -> int:
@@ -123,39 +123,26 @@ class TcpServer:
         Raises:
             OSError: the address is in use, or not one of this machine.
         """
+        await self._listener.start(host, port, tls)
+
+    def _accept(self) -> asyncio.Protocol:
         loop = asyncio.get_running_loop()
-
-        def accept() -> asyncio.Protocol:
-            reader = ClientReader(self._limits, loop=loop)
-            return asyncio.StreamReaderProtocol(reader, self._on_connection, loop=loop)
-
-        def accept_tls() -> asyncio.Protocol:
-            assert tls is not None
-            return Handshake(tls, self._limits, accept)
-
-        server = await loop.create_server(
-            accept if tls is None else accept_tls, host, port, backlog=1024
-        )
-        for listening in server.sockets:
-            keep_alive(listening)
-        self._listening.append(server)
+        reader = ClientReader(self._limits, loop=loop)
+        return asyncio.StreamReaderProtocol(reader, self._on_connection, loop=loop)
 
     def drain(self) -> None:
         """Accept no new connections."""
-        for server in self._listening:
-            server.close()
+        self._listener.close()
 
     async def stop(self, grace_s: float) -> None:
         """Wait for all connections to end; abort those that are left after the grace period."""
-        self.drain()
+        await self._listener.stop()
         if self._open:
             await asyncio.wait(tuple(self._open), timeout=grace_s)
         for task in tuple(self._open):
             task.cancel()
         if self._open:
             await asyncio.wait(tuple(self._open))
-        for handshake in self._limits:
-            handshake.force_close()
 
     def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert isinstance(reader, ClientReader)

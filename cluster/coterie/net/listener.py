@@ -1,0 +1,103 @@
+"""Accept the connections of clients.
+
+The event loops do not fit: uvloop accepts one connection in each iteration, so new clients wait for seconds
+while a node is busy, and asyncio accepts a thousand, which delays everything else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Callable, Coroutine
+from typing import Final
+
+from coterie.net.keepalive import keep_alive
+from coterie.net.limits import Limits
+from coterie.net.tls import Handshake
+
+BACKLOG: Final = 4096
+ACCEPTS_PER_ITERATION: Final = 32
+RETRY_S: Final = 0.1
+"""Pause after an error, such as a lack of file descriptors."""
+
+
+class Listener:
+    """The listening sockets of a server.
+
+    Args:
+        limits: counts the connections during their TLS handshakes.
+        make: returns the protocol of a new connection.
+    """
+
+    def __init__(self, limits: Limits, make: Callable[[], asyncio.Protocol]) -> None:
+        self._limits = limits
+        self._make = make
+        self._sockets: list[socket.socket] = []
+        self._starting: set[asyncio.Task[None]] = set()
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """Host and port of every socket; ephemeral ports are known after `start`."""
+        return [sock.getsockname()[:2] for sock in self._sockets]
+
+    async def start(self, host: str | None, port: int, tls: ssl.SSLContext | None) -> None:
+        """Listen on one more address.
+
+        Raises:
+            OSError: the address is in use or does not belong to this machine.
+        """
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(self._make, host, port, start_serving=False)
+        with contextlib.closing(server):
+            for bound in server.sockets:
+                self._sockets.append(sock := socket.socket(fileno=socket.dup(bound.fileno())))
+                sock.setblocking(False)
+                keep_alive(sock)
+                sock.listen(BACKLOG)
+                self._listen(sock, tls)
+
+    def close(self) -> None:
+        """Accept no further connections."""
+        while self._sockets:
+            asyncio.get_running_loop().remove_reader(sock := self._sockets.pop())
+            sock.close()
+
+    async def stop(self) -> None:
+        """Close, end the TLS handshakes, and wait until all other connections have their protocols."""
+        self.close()
+        for connection in self._limits:
+            if isinstance(connection, Handshake):
+                connection.force_close()
+        if self._starting:
+            await asyncio.wait(self._starting)
+
+    def _listen(self, sock: socket.socket, tls: ssl.SSLContext | None) -> None:
+        if sock in self._sockets:
+            asyncio.get_running_loop().add_reader(sock, self._accept, sock, tls)
+
+    def _accept(self, sock: socket.socket, tls: ssl.SSLContext | None) -> None:
+        loop = asyncio.get_running_loop()
+        for _ in range(ACCEPTS_PER_ITERATION):
+            try:
+                client, peer = sock.accept()
+            except (BlockingIOError, ConnectionError):
+                return
+            except OSError:
+                loop.remove_reader(sock)
+                loop.call_later(RETRY_S, self._listen, sock, tls)
+                return
+            if tls is None:
+                self._start(self._connect(client))
+            else:
+                self._start(Handshake(client, peer, self._limits).run(tls, self._make))
+
+    def _start(self, connecting: Coroutine[None, None, None]) -> None:
+        task = asyncio.get_running_loop().create_task(connecting)
+        self._starting.add(task)
+        task.add_done_callback(self._starting.discard)
+
+    async def _connect(self, client: socket.socket) -> None:
+        with contextlib.suppress(OSError):  # The client has disconnected.
+            await asyncio.get_running_loop().connect_accepted_socket(self._make, client)

@@ -1,0 +1,287 @@
+"""Neither a stranger nor a tenant can stop another tenant, or make a node exceed its memory.
+
+The attacker and the other tenant have the same address. `pytest -s` prints what each of them saw.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import re
+import string
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+import pytest_asyncio
+import yarl
+
+from coterie import Client
+from coterie.api.contract import OPERATIONS
+from coterie.gateway.openapi.example_requests import EXAMPLES
+from coterie.gateway.openapi.examples import ExampleRequest
+from coterie.gateway.operations.router import Router
+from jepsen.progress import until
+from tests.integration.cluster import NAMES, Cluster, repeated, started
+from tests.integration.flooder import Flood, Run, flooder
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+MEMORY_MAX = 256 << 20
+TTL_S = 2
+VICTIM, TENANT = "ct_victim_secret", "ct_tenant_secret"
+RIGHTS = {
+    "victim": ["use */zz-"],
+    # The names of all examples.
+    "tenant": [f"admin */{letter}" for letter in string.ascii_lowercase[:-1]],
+}
+
+
+@dataclass
+class Arena:
+    """A cluster with access control, its two tenants, and a hostile client."""
+
+    cluster: Cluster
+    http: aiohttp.ClientSession
+    run: Run
+    leader: str = ""
+
+    async def ask(
+        self, token: str | None, call: str, body: object = None, node: str = ""
+    ) -> tuple[int, Any]:
+        """Send a request once, on a new connection."""
+        method, _, target = call.partition(" ")
+        url = self.cluster.members[node or self.leader].url + target.replace(" ", "%20")
+        headers = {"Authorization": f"Bearer {token or self.cluster.root_token}"}
+        async with self.http.request(
+            method, yarl.URL(url, encoded=True), json=body, headers=headers
+        ) as response:
+            is_json = response.content_type.endswith("json")
+            return response.status, await response.json(content_type=None) if is_json else None
+
+    async def must(self, token: str | None, call: str, body: object = None, node: str = "") -> Any:
+        """Like `ask`, for a request that must succeed."""
+        status, result = await self.ask(token, call, body, node)
+        assert status < 300, (call, status, result)
+        return result
+
+    def flood(self, call: str, body: object = None, *, node: str = "", **more: Any) -> Flood:
+        """Return a flood; by default at the leader."""
+        host, port = self.cluster.members[node or self.leader].http
+        return Flood(
+            address=(host, port),
+            call=call.replace(" ", "%20").replace("%20", " ", 1),
+            body=body,
+            **more,
+        )
+
+    async def attack(self, seconds: float, *floods: Flood) -> Counter[str]:
+        """Check that the victim keeps its lease and is served during floods; return their statuses."""
+        statuses: Counter[str] = Counter()
+
+        async def attempt() -> bool:
+            self.leader = await self.cluster.leader()
+            is_over = asyncio.Event()
+            cycles_s: list[float] = []
+            url = self.cluster.members[self.leader].url
+            async with Client(url, token=VICTIM) as client:
+                holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
+                await is_held.wait()
+                cycles = (self._cycle(name, is_over, cycles_s) for name in NAMES)
+                victim = asyncio.gather(holding, *cycles, return_exceptions=True)
+                statuses.update(await self.run(seconds, floods))
+                is_over.set()
+                failures = [*filter(None, await victim)]
+            seen = f"{len(cycles_s)} cycles, the longest {max(cycles_s, default=0):.2f} s"
+            print(f"{floods[0].call[:60]}: {dict(statuses)}; victim: {seen}; failures: {failures}")
+            return not failures
+
+        # A machine that is busy with other tests can make any client lose a lease of two seconds.
+        await repeated(2, attempt)
+        peaks = [_peak_bytes(self.cluster.pid_of(name)) for name in NAMES]
+        print(f"peak memory: {[peak >> 20 for peak in peaks]} MiB")
+        assert max(peaks) <= MEMORY_MAX
+        await until(self._is_idle, "all shares back at zero")
+        return statuses
+
+    async def _is_idle(self) -> bool:
+        for name in NAMES:
+            shares = (await self.must(None, "GET /v1/usage?all=true", node=name))["shares"]
+            used = {(one["pool"], one["principal"], one["used"]) for one in shares}
+            # Stored objects remain, and this request is in progress.
+            used -= {("connections", "root", 1), ("keepalives", "root", 1)}
+            if any(pool != "memory-bytes" for pool, _, _ in used):
+                return False
+        return True
+
+    async def _cycle(self, node: str, is_over: asyncio.Event, cycles_s: list[float]) -> None:
+        """Use a node as the victim, without retries."""
+        must = partial(self.must, VICTIM, node=node)
+        while not is_over.is_set():
+            began = time.monotonic()
+            session = (await must("POST /v1/sessions", {"ttl": "30s"}))["session"]
+            lock = f"/v1/locks/zz-{session}"
+            grant = await must(f"POST {lock}/acquire", {"session": session, "wait": "1s"})
+            await must(f"GET {lock}")
+            await must(f"POST {lock}/release", {"session": session, "token": grant["token"]})
+            job = await must("POST /v1/tubes/zz-mail/jobs", {"body": "x"})
+            await must(f"DELETE /v1/jobs/{job['job']}")
+            await must("GET /v1/watch?path=/locks/zz-")
+            await must(f"DELETE /v1/sessions/{session}")
+            cycles_s.append(time.monotonic() - began)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(is_over.wait(), 0.2)
+
+
+async def _hold(client: Client, is_held: asyncio.Event, is_over: asyncio.Event) -> None:
+    """Hold a lock with a short lease. Raises LockLost."""
+    try:
+        async with client.session(ttl=TTL_S) as session, session.lock(f"zz-{session.id}"):
+            is_held.set()
+            await is_over.wait()
+    finally:
+        is_held.set()
+
+
+def _peak_bytes(pid: int) -> int:
+    [kilobytes] = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(kilobytes) << 10
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def arena(tmp_path: Path) -> AsyncIterator[Arena]:
+    """Start a new cluster, because the peak of its memory never decreases."""
+    async with (
+        started(tmp_path / "cluster", access=True, memory_max=MEMORY_MAX) as cluster,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(force_close=True)) as http,
+        flooder() as run,
+    ):
+        arena = Arena(cluster, http, run, await cluster.leader())
+        for name, rights in RIGHTS.items():
+            await arena.must(None, f"PUT /v1/roles/{name}", {"rights": rights})
+            token = {"digest": hashlib.sha256(b"secret").hexdigest(), "roles": [name]}
+            await arena.must(None, f"PUT /v1/tokens/{name}", token | {"principal": name})
+        yield arena
+
+
+async def test_every_operation(arena: Arena) -> None:
+    """One after the other, from a stranger and a tenant, over HTTP and on channels."""
+    router = Router((one.method, one.path, one) for one in OPERATIONS)
+    others = [ExampleRequest("", one.call) for one in OPERATIONS if not one.path.startswith("/v1/")]
+    kept: dict[str, Any] = {}
+
+    async def send(example: ExampleRequest) -> ExampleRequest:
+        request = example.filled(kept)
+        status, body = await arena.ask(TENANT, request.call, request.body)
+        if status == example.status:
+            with contextlib.suppress(LookupError, TypeError):
+                kept.update(example.kept(body))
+        return request
+
+    # Floods change the state, so some values for later examples come only from this first pass.
+    for example in EXAMPLES:
+        await send(example)
+    flooded, served = set(), set()
+    for number, example in enumerate((*EXAMPLES, *others)):
+        request = await send(example)
+        operation = router.find(request.target.partition("?")[0]).get(request.method)
+        if operation is None or operation.call in flooded:
+            continue
+        flood = partial(arena.flood, request.call, request.body, node=NAMES[number % 3])
+        floods = [
+            flood(token=token, how=how, connections=connections)
+            for token in (None, TENANT)
+            for how, connections in (("http", 100), ("channel", 4))
+        ]
+        statuses = await arena.attack(0.5, *floods)
+        assert "500" not in statuses
+        flooded.add(operation.call)
+        served |= {operation.call} if any(status[0] == "2" for status in statuses) else set()
+    assert flooded == {operation.call for operation in OPERATIONS}
+    assert len(served) > len(flooded) / 2
+
+
+async def unread_responses(arena: Arena) -> Sequence[Flood]:
+    return [arena.flood("GET /openapi.json", how="unread", connections=2_000)]
+
+
+async def long_tokens(arena: Arena) -> Sequence[Flood]:
+    more = {"token": "ct_NEW_" + "x" * 8_000, "how": "channel", "in_flight": 2_000}
+    return [arena.flood("GET /v1/locks", connections=1, **more)]
+
+
+async def heads_without_bodies(arena: Arena) -> Sequence[Flood]:
+    """More than the node has connections."""
+    calls = ("GET /livez", "POST /v1/sessions")
+    return [arena.flood(call, {"ttl": 1}, how="no body", connections=2_500) for call in calls]
+
+
+async def idle_workers(arena: Arena) -> Sequence[Flood]:
+    more = {"token": TENANT, "how": "channel", "connections": 8, "in_flight": 512}
+    return [
+        arena.flood("POST /v1/reserve", {"tubes": [tube], "wait": "1h"}, **more) for tube in "abcd"
+    ]
+
+
+async def large_sessions(arena: Arena) -> Sequence[Flood]:
+    body = {"ttl": "30d", "meta": {"x": "x" * 4_000}}
+    return [arena.flood("POST /v1/sessions", body, token=TENANT, how="channel", connections=4)]
+
+
+async def large_keepalives(arena: Arena) -> Sequence[Flood]:
+    ids = [
+        (await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"]
+        for _ in range(500)
+    ]
+    flood = partial(arena.flood, "POST /v1/sessions/keepalive", token=TENANT)
+    return [
+        flood({"sessions": ids}, connections=1_000),
+        flood({"sessions": ids[:100]}, connections=300, how="channel", in_flight=10),
+        flood({"sessions": ids}, connections=100, how="leaving"),
+    ]
+
+
+async def slow_reads(arena: Arena) -> Sequence[Flood]:
+    session = (await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"]
+    for part in range(10):
+        calls = [f"POST /v1/locks/a{part}-{at}/acquire" for at in range(1_000)]
+        commands = [{"call": call, "session": session} for call in calls]
+        await arena.must(TENANT, "POST /v1/batch", {"commands": commands})
+    read = partial(arena.flood, token=TENANT, how="channel", connections=8, in_flight=512)
+    return [read(f"GET /v1/sessions/{session}"), read("GET /v1/locks?limit=1000&prefix=a")]
+
+
+async def watchers(arena: Arena) -> Sequence[Flood]:
+    """They replay the history, while it grows."""
+    return [
+        arena.flood("GET /v1/watch?after=1", token=TENANT, connections=1_000),
+        arena.flood(
+            "POST /v1/tubes/a/jobs", {"body": "x"}, token=TENANT, how="channel", connections=1
+        ),
+    ]
+
+
+@pytest.mark.parametrize(
+    "prepare",
+    [
+        unread_responses,
+        long_tokens,
+        heads_without_bodies,
+        idle_workers,
+        large_sessions,
+        large_keepalives,
+        slow_reads,
+        watchers,
+    ],
+)
+async def test_attack(arena: Arena, prepare: Callable[[Arena], Awaitable[Sequence[Flood]]]) -> None:
+    """Each of these has stopped other clients, or exceeded the memory of a node."""
+    statuses = await arena.attack(8, *await prepare(arena))
+    assert "500" not in statuses
