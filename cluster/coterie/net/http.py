@@ -44,7 +44,7 @@ microseconds. The first step of a head usually runs immediately; all others take
 
 _TURNS_PER_ITERATION: Final = 8
 
-_STARTS_PER_ITERATION: Final = 256
+_STARTS_PER_ITERATION: Final = 64
 """With access control, the requests that start without a turn in one loop iteration, shared by all owners."""
 
 _NEW: Final = "\n"

@@ -18,7 +18,7 @@ from coterie.net.limits import Limits
 from coterie.net.tls import Handshake
 
 BACKLOG: Final = 4096
-ACCEPTS_PER_ITERATION: Final = 32
+ACCEPTS_PER_ITERATION: Final = 16
 RETRY_S: Final = 0.1
 """Pause after an error, such as a lack of file descriptors."""
 
