@@ -37,6 +37,14 @@ JOB_OVERHEAD_BYTES = {2: 400}
 BUILT_IN_ROLES: Final = {"admin": ("admin *",), "reader": ("read *",)}
 """Roles that exist unless they are set to other rights."""
 
+ROOT: Final = "root"
+"""The principal and the id of the root token."""
+
+FRONTS_PRINCIPAL: Final = "fronts"
+
+CERTIFICATES: Final = "cert"
+"""Comes before the name in a client certificate, like the name of an issuer before the subject of a JWT."""
+
 Rights = Annotated[
     tuple[
         Annotated[str, Meta(pattern=r"^(read|use|admin) ([a-z]+|\*)(/[^\x00-\x1f\x7f-\x9f]*)?$")],
@@ -54,7 +62,7 @@ Objects = Annotated[
         'objects in the same way, and "job-bytes/team-a/" the size of all jobs in such tubes'
     ),
 ]
-RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names of roles")]
+RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names of existing roles")]
 
 
 class SetRole(Command, frozen=True, tag=170):
@@ -290,7 +298,7 @@ OPERATIONS = (
     read(
         "GET /v1/roles", RolePage, query=(PREFIX, AFTER, LIMIT), summary="List the roles by name."
     ),
-    write("PUT /v1/tokens/{id}", SetToken, TokenSet, QueueFull),
+    write("PUT /v1/tokens/{id}", SetToken, TokenSet, RoleNotFound, QueueFull),
     write("DELETE /v1/tokens/{id}", DeleteToken, TokenDeleted, AccessTokenNotFound),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."

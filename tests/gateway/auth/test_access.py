@@ -284,6 +284,18 @@ async def test_each_right_of_a_role_needs_a_known_kind(make_api: MakeApi) -> Non
     assert f'"lock" is unknown; use * or one of: {", ".join(KINDS)}' in got.body["detail"]
 
 
+async def test_a_token_cannot_have_the_principal_of_other_clients(make_api: MakeApi) -> None:
+    """It would own their sessions. Its roles must exist."""
+    _, root = await guarded(make_api)
+    body = {"digest": "0" * 64, "principal": "ann", "roles": ["reader"]}
+    for principal in ("root", "fronts", "cert:ann", "k8s:ann"):
+        got = await root.call("PUT /v1/tokens/t", body | {"principal": principal})
+        assert (got.status, got.body["field"]) == (400, "principal")
+    assert (await root.call("PUT /v1/tokens/root", body)).body["field"] == "id"
+    assert (await root.call("PUT /v1/tokens/t", body | {"roles": ["x"]})).code == "role_not_found"
+    assert (await root.call("PUT /v1/tokens/t", body)).status == 200
+
+
 async def test_changes_take_effect_immediately(make_api: MakeApi) -> None:
     """Roles, deleted tokens, and expired ones."""
     _, root = await guarded(make_api)

@@ -67,6 +67,10 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
     drive = Drive()
     machine = drive.machine
     drive.one(RaiseLevel(2, ""))
+    assert drive.one(SetToken("a7", DIGEST, "worker", ("reader", "mailer"))) == RoleNotFound(
+        "mailer"
+    )
+    assert not machine.access.tokens.names
     drive.one(SetRole("mailer", ("use jobs/mail",)))
     made = drive.one(SetToken("a7", DIGEST, "worker", ("mailer",), 1_000))
     assert made == TokenSet("a7", "worker", ("mailer",), machine.core.wall_ms + 1_000)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from coterie.api.access import (
+    FRONTS_PRINCIPAL,
     JOB_BYTES,
     OPERATIONS,
+    ROOT,
     PrincipalView,
     QuotaPage,
     RolePage,
@@ -60,6 +62,15 @@ def _set_role(request: ParsedRequest) -> SetRole:
 def _set_token(request: ParsedRequest) -> Command:
     for at, role in enumerate(request.body.roles):
         check_name(role, f"roles[{at}]")
+    principal = request.body.principal
+    if principal in {ROOT, FRONTS_PRINCIPAL} or ":" in principal:
+        # The token would own the sessions of that principal, and have its name in the audit log.
+        raise bad_request(
+            "principal",
+            f'"{principal}" is reserved; use a name without a colon, and not {ROOT} or {FRONTS_PRINCIPAL}',
+        )
+    if request.path["id"] == ROOT:
+        raise bad_request("id", f'"{ROOT}" is reserved for the root token; use another id')
     return _token_of(request)
 
 

@@ -9,6 +9,7 @@ import msgspec
 from sortedcontainers import SortedDict
 
 from coterie.api.access import (
+    BUILT_IN_ROLES,
     QUOTAS_MAX,
     ROLES_MAX,
     TOKENS_MAX,
@@ -135,6 +136,9 @@ class Access(Primitive):
 
     def set_token(self, command: SetToken, _: RequestId) -> Outcome:
         """Create or replace a token."""
+        for role in command.roles:
+            if role not in self.roles.names and role not in BUILT_IN_ROLES:
+                return RoleNotFound(role)
         tokens, id = self.tokens.names, command.id
         limit = self._core.at_level(TOKENS_MAX)
         if id not in tokens and len(tokens) >= limit:
