@@ -331,9 +331,15 @@ class TestTogether:
             ("a=x,b=x", "twice"),
             ("a:b=x", '"a:b"'),
             ("a=", "no URL"),
+            ("cert=x", "client certificates"),
         ):
             assert problem in problems_of({"jwt_issuers": issuers, "jwt_keys": "y"})
         assert load(LEAST | {"jwt_issuers": "a=x", "jwt_keys": "y"}, {}).jwt_audience == "coterie"
+
+    def test_trusted_proxies_are_networks(self) -> None:
+        config = load(LEAST | {"trusted_proxies": "10.0.0.7, fd00::/8"}, {})
+        assert list(map(str, config.trusted_proxies)) == ["10.0.0.7/32", "fd00::/8"]
+        assert "networks" in problems_of({"trusted_proxies": "proxy.example"})
 
     def test_tls_needs_all_three_files(self, tmp_path: Path) -> None:
         """And each file must exist."""

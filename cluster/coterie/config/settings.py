@@ -12,6 +12,7 @@ import dataclasses
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -33,6 +34,7 @@ from coterie.config.values import (
     parse_columns,
     parse_hosts,
     parse_issuers,
+    parse_networks,
     parse_peers,
     parse_proxies,
     parse_text,
@@ -155,6 +157,11 @@ class Config:
         ValueType(parse_hosts, "NAME,…"),
         (),
         "further host names under which browsers may use this node, such as that of a proxy",
+    )
+    trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = setting(
+        ValueType(parse_networks, "NETWORK,…"),
+        (),
+        "proxies whose X-Forwarded-For or Forwarded names the address of a client",
     )
     listen: Address = setting(
         ADDRESS, Address("127.0.0.1", 7201), "address for connections from peers"

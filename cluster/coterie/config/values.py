@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import os
 import re
@@ -10,6 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from coterie.api.access import CERTIFICATES
 from coterie.api.schema.durations import ms_of
 
 SECRET_LENGTH_MIN = 16
@@ -95,6 +97,15 @@ def parse_hosts(raw: object) -> tuple[str, ...]:
     raise ValueError("is not a list of host names; use e.g. coterie.example.com, without a port")
 
 
+def parse_networks(raw: object) -> tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...]:
+    """Parse IP addresses and networks, separated by commas, or a list of them."""
+    parts = raw.split(",") if isinstance(raw, str) else raw
+    if isinstance(parts, (list, tuple)):
+        with contextlib.suppress(ValueError):
+            return tuple(ipaddress.ip_network(str(part).strip()) for part in parts)
+    raise ValueError("is not a list of IP addresses or networks; use e.g. 10.0.0.7,10.1.0.0/16")
+
+
 def _pairs(raw: object, what: str, hint: str) -> list[tuple[str, object]]:
     """Parse `name=value,name=value`, a list of such items, or a TOML table."""
     pairs: list[tuple[str, object]] = []
@@ -121,6 +132,8 @@ def parse_issuers(raw: object) -> Mapping[str, str]:
         try:
             if parse_name(name) in issuers or url in issuers.values():
                 raise ValueError("is named twice; name each issuer once")
+            if name == CERTIFICATES:
+                raise ValueError("has the name for client certificates; use another name")
             if not url or not isinstance(url, str):
                 raise ValueError(f"has no URL; {hint}")
         except ValueError as error:

@@ -24,7 +24,8 @@ from aiohttp import StreamReader, web
 
 from coterie.net.keepalive import keep_alive
 from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES, Limits
-from coterie.net.tls import Handshake, lacks_certificate, names_in
+from coterie.net.senders import Networks, address_text, client_address
+from coterie.net.tls import Handshake, call_at_expiry, lacks_certificate, names_in
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -128,6 +129,7 @@ class HttpSettings:
             connection; in most cases it has disconnected.
         write_timeout_s: time limit for the client to read a response.
         allows_any_target: percent-encode bytes of a target that are not ASCII, instead of refusing them.
+        trusted_proxies: their header fields name the address of the client.
     """
 
     body_timeout_s: float
@@ -137,6 +139,7 @@ class HttpSettings:
     head_bytes_max: int = 16 * 1024
     fields_max: int = 128
     allows_any_target: bool = False
+    trusted_proxies: Networks = ()
 
 
 class HttpServer:
@@ -246,7 +249,8 @@ class Connection(web.RequestHandler):
     """A client connection.
 
     Attributes:
-        peer: address and port of the client.
+        peer: address and port of the other end.
+        client: the same, or behind a trusted proxy, the address of the client of the latest request.
         names: those in the certificate of the client, if it has one.
         on_lost: called at once if the client disconnects; the handler is cancelled later.
         is_slow: the connection was closed because the client did not read its responses.
@@ -269,7 +273,7 @@ class Connection(web.RequestHandler):
             tcp_keepalive=False,
             lingering_time=0,
         )
-        self.peer = ""
+        self.peer = self.client = ""
         self.names: tuple[str, ...] = ()
         self.on_lost: Callable[[], None] | None = None
         self.is_slow = False
@@ -295,6 +299,7 @@ class Connection(web.RequestHandler):
         self._new_protocol: Upgraded | None = None
         self._write_timer: asyncio.TimerHandle | None = None
         self._end_timer: asyncio.TimerHandle | None = None
+        self._certificate_timer: asyncio.TimerHandle | None = None
         # From a complete head until its response is sent.
         self._is_busy = False
         self._is_waiting = False
@@ -312,10 +317,11 @@ class Connection(web.RequestHandler):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection."""
         super().connection_made(transport)
-        name = transport.get_extra_info("peername")
-        if isinstance(name, tuple):
-            self.peer = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
+        self.peer = self.client = address_text(transport.get_extra_info("peername"))
         self.names = names_in(transport)
+        if self.ssl_context is not None:
+            abort = cast(asyncio.Transport, transport).abort
+            self._certificate_timer = call_at_expiry(transport, abort)
         if not self._server.limits.opened(self):
             self._refusal = HttpError(
                 HTTPStatus.SERVICE_UNAVAILABLE,
@@ -369,7 +375,7 @@ class Connection(web.RequestHandler):
         """Abandon the request in progress."""
         self._drop_data()
         self._server.limits.closed(self)
-        for timer in (self._write_timer, self._end_timer):
+        for timer in (self._write_timer, self._end_timer, self._certificate_timer):
             if timer is not None:
                 timer.cancel()
         on_lost, self.on_lost = self.on_lost, None
@@ -393,6 +399,8 @@ class Connection(web.RequestHandler):
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         """Return the response of the handler."""
         handler, head = self._server.handler, head_of(request)
+        if trusted := self._server.settings.trusted_proxies:
+            self.client = client_address(self.peer, head.fields, trusted)
         try:
             if self._is_ending:
                 return self._disconnect()

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final, cast
 
+from coterie.host.clock import wall_ms
 from coterie.net.limits import Limits
 
 HANDSHAKE_S: Final = 10.0
@@ -30,13 +31,28 @@ def names_in(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> tuple[
 
 
 def lacks_certificate(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> bool:
-    """Return whether the client should have presented a certificate, but has not."""
+    """Return whether the client should have presented a certificate, but has no valid one."""
     context = connection.get_extra_info("sslcontext")
-    return (
-        context is not None
-        and context.verify_mode != ssl.CERT_NONE
-        and not connection.get_extra_info("peercert")
-    )
+    if context is None or context.verify_mode == ssl.CERT_NONE:
+        return False
+    # The certificate of a resumed TLS session is not verified again.
+    left_s = _valid_for_s(connection)
+    return left_s is None or left_s <= 0
+
+
+def call_at_expiry(
+    connection: asyncio.BaseTransport | asyncio.StreamWriter, close: Callable[[], None]
+) -> asyncio.TimerHandle | None:
+    """Call `close` when the certificate of the client expires; return None if it has none."""
+    left_s = _valid_for_s(connection)
+    return None if left_s is None else asyncio.get_running_loop().call_later(left_s, close)
+
+
+def _valid_for_s(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> float | None:
+    certificate = connection.get_extra_info("peercert")
+    if not certificate:
+        return None
+    return ssl.cert_time_to_seconds(certificate["notAfter"]) - wall_ms() / 1000
 
 
 class Handshake(asyncio.Protocol):
