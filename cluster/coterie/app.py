@@ -27,14 +27,13 @@ from coterie.config.values import Address, reason_of
 from coterie.fronts import registry
 from coterie.fronts.shared.front import FrontContext
 from coterie.fronts.shared.node_client import NodeClient
-from coterie.gateway.auth.access import FrontGuard
+from coterie.gateway.auth.fronts import FrontAccess
 from coterie.gateway.auth.passes import derived_key
-from coterie.gateway.auth.principals import Principals, rights_of
+from coterie.gateway.auth.principals import Principals
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import available_bytes, used_bytes
-from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
@@ -182,6 +181,7 @@ class App:
                 requests_max=config.requests_max,
                 request_timeout_ms=config.request_timeout_ms,
                 hosts=_hosts(config),
+                trusted_proxies=config.trusted_proxies,
                 room_keys=_room_keys(config, self._secrets),
                 principals=principals,
                 otel=self._otel,
@@ -190,8 +190,9 @@ class App:
         self._gateway.metrics.watch(lambda: metrics.storage_metrics(node.engine, config.data))
         if self._certificates:
             self._gateway.metrics.watch(lambda: metrics.certificate_metrics(self._certificates))
+        self._front_access = FrontAccess(node, principals)
         self._fronts = registry.create_fronts(
-            config, _front_context(config, node, principals, self._secrets)
+            config, _front_context(config, self._front_access, self._secrets)
         )
 
     async def start(self) -> None:
@@ -253,6 +254,7 @@ class App:
         await self._driver.stop()
         fronts = [front.stop(grace_s=1.0) for front in self._fronts.values()]
         await asyncio.gather(self._gateway.stop(grace_s=1.0), *fronts)
+        self._front_access.audit.summarize()
         if self._exporting is not None:
             self._exporting.cancel()
             await asyncio.wait([self._exporting])
@@ -311,26 +313,24 @@ class App:
                     log.error("the renewed certificate cannot be used", reason=reason)
 
 
-def _front_context(
-    config: Config, node: NodeApi, principals: Principals, known: Secrets
-) -> FrontContext:
+def _front_context(config: Config, access: FrontAccess, known: Secrets) -> FrontContext:
+    node = access.node
+
     def sign_in(token: str) -> NodeClient:
         """Return the client of a PostgreSQL user, whose password is an access token."""
-        authorization = f"Bearer {token}"
-        guard = FrontGuard(node, lambda access: principals.find(access, authorization).rights)
-        guard(None, "", "")
-        return NodeClient(node, guard=guard, kind=registry.KINDS["postgres"])
+        return NodeClient(node, guard=access.with_token(token), kind=registry.KINDS["postgres"])
 
-    guard = FrontGuard(node, lambda access: rights_of(access, [config.front_role]))
+    guard = access.with_role(config.front_role) if config.access else None
     return FrontContext(
         node=node,
-        client=NodeClient(node, guard=guard if config.access else None),
+        client=NodeClient(node, guard=guard),
         sign_in=sign_in if config.access else None,
         clock=monotonic,
         wall_ms=wall_ms,
         random_bytes=secrets.token_bytes,
         version=__version__,
         secrets=known.keys,
+        trusted_proxies=config.trusted_proxies,
         hosts=_hosts(config),
     )
 

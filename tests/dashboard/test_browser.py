@@ -364,4 +364,4 @@ def _id_of(token: str) -> str:
 
 def _audited(cluster: ProcessCluster, principal: str) -> set[str]:
     lines = (line.partition(" | ")[2] for line in cluster.log("n1") if "coterie.audit" in line)
-    return {entry["call"] for entry in map(json.loads, lines) if entry["principal"] == principal}
+    return {line.get("call") for line in map(json.loads, lines) if line["principal"] == principal}

@@ -5,19 +5,24 @@ from __future__ import annotations
 import asyncio
 import ssl
 import struct
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
 import trustme
+from cryptography import x509
 
 from coterie.fronts.beanstalkd.server import BeanstalkdFront
 from coterie.fronts.postgres import wire
 from coterie.fronts.postgres.front import PostgresFront
 from coterie.fronts.postgres.functions import parse_columns
 from coterie.fronts.sync import SyncFront
+from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode
 from tests.fronts.context import context_of
+from tests.polling import until
 
 HOST = "127.0.0.1"
 
@@ -136,3 +141,53 @@ async def test_http(authority: Authority) -> None:
     assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
     writer.close()
     await front.stop(0.1)
+
+
+_CHANNEL = (
+    b"GET /v1/channel HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
+_STARTUP = b"user\0ann\0\0"
+_REQUESTS = {
+    "keep-alive": (b"GET /v1/cluster HTTP/1.1\r\nHost: a\r\n\r\n", b"HTTP/1.1 200"),
+    "watch": (b"GET /v1/watch HTTP/1.1\r\nHost: a\r\n\r\n", b"HTTP/1.1 200"),
+    "channel": (_CHANNEL, b"HTTP/1.1 101"),
+    "sync": (b"GET /fifo/new HTTP/1.1\r\nHost: a\r\n\r\n", b"HTTP/1.1 200"),
+    "beanstalkd": (b"use a\r\nreserve\r\n", b"USING"),
+    "postgres": (struct.pack(">II", 8 + len(_STARTUP), wire.PROTOCOL_3_0) + _STARTUP, b"R"),
+}
+
+
+@pytest.mark.long
+@pytest.mark.both_loops
+@pytest.mark.parametrize("protocol", _REQUESTS)
+async def test_a_connection_ends_with_its_certificate(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch, protocol: str
+) -> None:
+    """Also those of the HTTP API."""
+    node = LocalNode()
+    server: Any = {
+        "sync": lambda: SyncFront(context_of(node)),
+        "beanstalkd": lambda: BeanstalkdFront(context_of(node)),
+        "postgres": lambda: PostgresFront(context_of(node), parse_columns("id bigint")),
+    }.get(protocol, lambda: Gateway(node))()
+    authority.require_clients()
+    await server.start(HOST, 0, authority.server)
+    certificate = x509.load_pem_x509_certificate((authority.folder / "alice.pem").read_bytes())
+    expires_ms = certificate.not_valid_after_utc.timestamp() * 1000
+    monkeypatch.setattr("coterie.net.tls.wall_ms", lambda: expires_ms - 500)
+    reader, writer = await asyncio.open_connection(*server.addresses[0])
+    try:
+        if protocol == "postgres":
+            writer.write(struct.pack(">II", 8, wire.SSL_REQUEST))
+            assert await reader.read(1) == b"S"
+        await writer.start_tls(authority.client, server_hostname=HOST)
+        request, response = _REQUESTS[protocol]
+        writer.write(request)
+        assert await reader.readexactly(len(response)) == response
+        with suppress(ConnectionError):
+            await asyncio.wait_for(reader.read(), 9)
+        await until(lambda: not server.connections and not node.parked)
+    finally:
+        writer.transport.abort()
+        await server.stop(0.1)

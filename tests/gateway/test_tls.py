@@ -183,17 +183,18 @@ async def test_a_client_certificate_is_required(secured: Secured) -> None:
 @pytest.mark.both_loops
 @pytest.mark.parametrize("secured", [{"needs_client": True, "has_access": True}], indirect=True)
 async def test_a_certificate_identifies_its_client(secured: Secured) -> None:
-    """It has the role of the same name, unless it sends a token. Other clients send the same requests."""
+    """It has the role with its name after a prefix, unless it sends a token. Other clients send the same requests."""
     root = ("--header", f"Authorization: Bearer {root_token(SECRET)}")
     secured.issue_uri("bob", "spiffe://shop/bob")
     made = secured.ca.issue_cert("10.0.0.1", common_name="carol")
     made.private_key_and_cert_chain_pem.write_to_path(str(secured.folder / "carol.pem"))
-    for file, name in (("client", "alice"), ("bob", "spiffe://shop/bob"), ("carol", "carol")):
-        cert = ("--cert", f"{file}.pem")
+    for file, own_name in (("client", "alice"), ("bob", "spiffe://shop/bob"), ("carol", "carol")):
+        cert, name = ("--cert", f"{file}.pem"), f"cert:{own_name}"
+        body = ("--request", "PUT", "--json", '{"rights": ["read locks"]}')
+        await secured.curl(*cert, *root, *body, path=f"/v1/roles/{quote(own_name, safe='')}")
         _, out = await secured.curl(*cert, path="/v1/whoami")
         assert "there is no role" in out
         path = f"/v1/roles/{quote(name, safe='')}"
-        body = ("--request", "PUT", "--json", '{"rights": ["read locks"]}')
         code, out = await secured.curl(*cert, *root, *body, path=path)
         assert (code, '"rights":["read locks"]' in out) == (0, True), out
         for token, principal in (((), name), (root, "root")):

@@ -22,6 +22,7 @@ def as_it_was() -> Iterator[None]:
     root.handlers[:] = handlers
     root.setLevel(level)
     structlog.reset_defaults()
+    logs.AUDIT.stream = None
 
 
 def test_json_lines_contain_the_logged_fields() -> None:
@@ -82,6 +83,16 @@ def test_auto_is_json_without_a_terminal() -> None:
     structlog.get_logger("cluster.other").info("hello")
     assert "hello" in stream.getvalue()
     assert not stream.getvalue().startswith("{")
+
+
+@pytest.mark.parametrize("log_format", ["json", "console"])
+def test_the_audit_log_has_no_level(log_format: str) -> None:
+    """A path that is not UTF-8 does not cost its line."""
+    stream = io.StringIO()
+    logs.configure(log_format=log_format, level="error", stream=stream)
+    for call in ("/", "/\udcff"):
+        logs.AUDIT.write("request", {"principal": "ann", "call": call})
+    assert ["ann" in line for line in stream.getvalue().splitlines()] == [True, True]
 
 
 def test_an_invalid_setting_is_refused() -> None:

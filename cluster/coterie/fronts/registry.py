@@ -30,6 +30,16 @@ KINDS = {
 }
 """The kind of objects that clients of a front read."""
 
+RIGHTS = {
+    "ticketd": "use tickets",
+    "sync": "admin fifos",
+    "session-queue": "admin rooms/session-queue",
+    "goyaad": "use jobs/default",
+    "beanstalkd": "admin jobs",
+    "session-lock": "use tasks",
+}
+"""The right of `front_role` that allows all requests of a front. Users of `postgres` have their own."""
+
 
 def create_fronts(config: Config, context: FrontContext) -> dict[str, Front]:
     """Create the fronts that are enabled in the settings; they do not listen yet."""

@@ -116,7 +116,12 @@ class SessionQueueFront(Front):
                 "/readyz": self._readyz,
             }
         )
-        self._server = GoServer(ROOM, mux.serve, health_checks=("/livez", "/readyz"))
+        self._server = GoServer(
+            ROOM,
+            mux.serve,
+            health_checks=("/livez", "/readyz"),
+            trusted_proxies=context.trusted_proxies,
+        )
 
     # Handlers.
 
@@ -146,7 +151,7 @@ class SessionQueueFront(Front):
         except TokenInvalid:
             return _INVALID
         try:
-            await self._client.read()
+            await self._client.read(ROOM)
             view = self._view()
             if view is None:
                 await self._create_room()

@@ -128,6 +128,7 @@ class SyncFront(Front):
             waits=lambda path: "/wait/" in path,
             # All its requests can be GET requests.
             refusal=partial(browsers.refusal, hosts=context.hosts, reads_are_safe=False),
+            trusted_proxies=context.trusted_proxies,
         )
         self._server = self._http
 

@@ -20,8 +20,8 @@ from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
 from coterie.gateway import replies
-from coterie.gateway.auth.access import Need, check
-from coterie.gateway.auth.principals import ANYBODY, NotYetKnown
+from coterie.gateway.auth.access import Need, check, check_command
+from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
@@ -35,17 +35,10 @@ from coterie.gateway.operations.route import (
     Target,
     Write,
 )
-from coterie.gateway.replies import Problem, Response
+from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.machine.undo import undo
 from coterie.net.http import Connection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
-from coterie.telemetry import logs
-
-ABANDONED_STATUS: Final = 499
-"""Status in the metrics if the client disconnects before the response."""
-
-_ANONYMOUS_PATH_MAX: Final = 100
-"""Length of a path in the audit log if the client has no valid token."""
 
 _HOLDER_MEMBERS: Final = {"job_reserved": "session", "not_issuer": "issuer"}
 """The member of a refusal with the session that is in the way, unless it is `holder`."""
@@ -64,12 +57,14 @@ class Exchange(ABC):
     """
 
     __slots__ = (
+        "_command",
         "_context",
         "_handle",
         "_head",
         "_is_cbor",
         "_is_guarded",
         "_lane",
+        "_may_have_effect",
         "_needs",
         "_principal",
         "_read_request",
@@ -116,6 +111,8 @@ class Exchange(ABC):
         # For the audit log.
         self._principal = ANYBODY
         self._needs: Sequence[Need] = ()
+        self._command: Command | None = None
+        self._may_have_effect = False
 
     @property
     def read_path(self) -> str | None:
@@ -176,6 +173,7 @@ class Exchange(ABC):
         """Check the rights of the client, and return the request as the client may make it."""
         if self._is_guarded and self._context.principals.is_on:
             request, self._needs = check(self._context.node.machine, self._route, request, command)
+            self._command, self._may_have_effect = command, True
         return request
 
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
@@ -193,6 +191,8 @@ class Exchange(ABC):
             self._begin_wait()
         self._enter(Lane.WAIT if self.waits else route.lane)
         self._submit(command, key, fingerprint)
+        if self.waits and self._command is not None:
+            self._context.waits.add(self._check_wait, self._principal)
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         self._handle = self._context.node.submit(
@@ -256,6 +256,8 @@ class Exchange(ABC):
         """Respond with the node's reply, unless the client has disconnected."""
         if self.is_abandoned:
             return
+        if self.waits and self._command is not None and self._check_wait() is None:
+            return
         index = None
         try:
             if not isinstance(reply, RequestAnswered):
@@ -303,6 +305,7 @@ class Exchange(ABC):
         """Return the response that reports an error; log errors of the server."""
         if isinstance(error, Problem | CoterieError):
             problem = error if isinstance(error, Problem) else replies.from_error(error)
+            self._may_have_effect &= not problem.definite
             if problem.status >= replies.OUR_FAULT_STATUS_MIN:
                 fields = {"code": problem.code, "detail": problem.detail}
                 self._log(logging.WARNING, "request failed", problem.code, **fields)
@@ -328,6 +331,25 @@ class Exchange(ABC):
 
     def abandon(self, *, is_cancelled: bool = False) -> None:
         """Stop: the client has disconnected, or has cancelled the request and wants no grant."""
+        self._withdraw(is_cancelled=is_cancelled)
+        self._count(ABANDONED_STATUS)
+
+    def _check_wait(self) -> Principal | None:
+        """Return the current principal; or end the wait, and undo its grant, if a right is missing."""
+        assert self._command is not None
+        try:
+            principal = self._find_principal()
+            if principal is not self._principal:
+                check_command(self._context.node.machine, self._command, principal)
+        except Problem as problem:
+            self._withdraw(is_cancelled=True)
+            # What the command did before its wait remains, such as a revocation.
+            problem.definite = False
+            self._finish(problem.response(self._is_cbor))
+            return None
+        return principal
+
+    def _withdraw(self, *, is_cancelled: bool) -> None:
         self.is_abandoned = True
         node, reply = self._context.node, self._reply
         if self._handle is not None:
@@ -338,12 +360,13 @@ class Exchange(ABC):
                 node.issue(command)
         if self._task is not None:
             self._task.cancel()
-        self._count(ABANDONED_STATUS)
 
     def _count(self, status: int, index: int | None = None) -> None:
         """Count the request as ended, in its lane, the metrics and the logs."""
         route, head, context = self._route, self._head, self._context
         self._leave()
+        if self.waits:
+            context.waits.discard(self._check_wait)
         seconds = context.clock() - self._started
         context.route_metrics[route.method, route.path].done(status, seconds)
         if seconds >= context.slow_s and index is not None and not self.waits:
@@ -351,18 +374,26 @@ class Exchange(ABC):
         if context.otel is not None:
             parent = head.field(b"traceparent")
             context.otel.trace(parent, head.method, route.path, head.path, status, seconds)
-        if context.principals.is_on and route.is_audited:
-            path = head.path if self._principal.name else head.path[:_ANONYMOUS_PATH_MAX]
-            logs.AUDIT.info(
-                {
-                    "principal": self._principal.name,
-                    "address": self.connection.peer,
-                    "call": f"{head.method} {path}",
-                    "rights": list(dict.fromkeys(map(str, self._needs))),
-                    "status": status,
-                    "index": index,
-                }
-            )
+        if context.principals.is_on and (route.is_audited or status in {401, 403}):
+            self._audit(status, index)
+
+    def _audit(self, status: int, index: int | None) -> None:
+        audit, address, reply = self._context.audit, self.connection.client, self._reply
+        call = f"{self._head.method} {self._head.path}"
+        outcome = reply.outcome if type(reply) is RequestAnswered else None
+        if not self._may_have_effect or (outcome is not None and outcome.changed_nothing):
+            audit.unchanged(self._principal, address, call, status)
+            return
+        audit.changed(
+            self._principal,
+            address,
+            call,
+            status,
+            needs=self._needs,
+            index=index,
+            command=self._command,
+            outcome=outcome,
+        )
 
     def _leave(self) -> None:
         if self._lane is not None:
@@ -462,13 +493,15 @@ class Exchange(ABC):
         """Return whether the token of the request has other rights now, or is no longer valid."""
         if not self._is_guarded:
             return False
-        context, authorization = self._context, self._head.field(b"authorization")
         try:
-            access, names = context.node.machine.access, self.connection.names
-            now = context.principals.find(access, authorization, names)
+            return self._find_principal().rights != self._principal.rights
         except Problem:
             return True
-        return now.rights != self._principal.rights
+
+    def _find_principal(self) -> Principal:
+        context, authorization = self._context, self._head.field(b"authorization")
+        access = context.node.machine.access
+        return context.principals.find(access, authorization, self.connection.names)
 
 
 async def wait_for_reply(

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING
 import structlog
 
 from coterie.api.primitives import PRIMITIVES
+from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.auth.principals import Principals
+from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.context import Context
@@ -29,6 +31,7 @@ from coterie.host import descriptors
 from coterie.host.clock import monotonic
 from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import Limits
+from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
@@ -75,6 +78,7 @@ class GatewaySettings:
         write_timeout_ms: timeout for the client to read a response.
         slow_ms: slower requests are logged.
         hosts: names of this node for browsers, in lower case; see `net.browsers`.
+        trusted_proxies: their header fields name the address of a client.
         room_keys: keys for the passes of waiting rooms. The first one signs, and all are accepted. By
             default, the server uses a random key, and other nodes reject its passes.
         principals: finds out who sends a request. By default, every client may do everything.
@@ -95,6 +99,7 @@ class GatewaySettings:
     write_timeout_ms: int = 30_000
     slow_ms: int = 1_000
     hosts: frozenset[str] = frozenset()
+    trusted_proxies: Networks = ()
     room_keys: tuple[bytes, ...] = field(default=(), repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
     otel: Exporter | None = None
@@ -191,6 +196,8 @@ class Gateway:
             heartbeat_s=settings.heartbeat_ms / 1000,
             hosts=settings.hosts,
             principals=settings.principals,
+            waits=WaitChecker(self._node, settings.principals),
+            audit=AuditLog(),
             otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
         )
@@ -206,6 +213,7 @@ class Gateway:
             linger_s=settings.linger_ms / 1000,
             last_response_s=LAST_RESPONSE_S,
             write_timeout_s=settings.write_timeout_ms / 1000,
+            trusted_proxies=settings.trusted_proxies,
         )
         return HttpServer(HttpHandler(context, channels), limits, http)
 
@@ -236,6 +244,8 @@ class Gateway:
         server, self._server = self._server, None
         if server is not None:
             await server.stop(grace_s)
+        if self._context is not None:
+            self._context.audit.summarize()
 
     def _all_routes(self) -> list[Route]:
         others = health.routes(self._metrics, self._clock, self._routes, __version__)

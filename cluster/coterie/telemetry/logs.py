@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 import logging
 import sys
+from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any, TextIO, cast
+from typing import Any, TextIO
 
 import msgspec
 import structlog
@@ -13,8 +16,39 @@ import structlog
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("auto", "console", "json")
 
-AUDIT = logging.getLogger("coterie.audit")
-"""Gets a dictionary for every write, if access control is on."""
+
+class AuditWriter:
+    """Writes the audit log, whatever the log level is.
+
+    Attributes:
+        stream: gets the lines as JSON. There is one for every write, so they bypass `logging`, which takes
+            many times as long. None: they go through `logging`.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.stream: TextIO | None = None
+        self._name = name
+        self._logger = logging.getLogger(name)
+        self._logger.setLevel(logging.INFO)
+
+    def write(self, event: str, fields: Mapping[str, object]) -> None:
+        """Write one line."""
+        if self.stream is None:
+            self._logger.info(event, extra=fields)
+            return
+        now = datetime.now(UTC)
+        line = {"event": event, "logger": self._name, "level": "info", "timestamp": now, **fields}
+        try:
+            text = _to_json(line)
+        except UnicodeEncodeError:
+            text = json.dumps(line, default=datetime.isoformat)  # A path was not UTF-8.
+        # As with `logging`, requests do not fail because the log is closed or full.
+        with contextlib.suppress(OSError, ValueError):
+            self.stream.write(text + "\n")
+            self.stream.flush()
+
+
+AUDIT = AuditWriter("coterie.audit")
 
 # Local variables are left out, because they can contain secrets and clients' data.
 _TRACEBACKS = structlog.processors.ExceptionRenderer(
@@ -29,7 +63,7 @@ def configure(
 
     Args:
         log_format: "json", "console", or "auto": console in a terminal, otherwise json.
-        level: minimum level, one of LEVELS.
+        level: minimum level, one of LEVELS. It does not apply to the audit log.
         stream: output; by default standard error.
 
     Raises:
@@ -63,11 +97,7 @@ def configure(
     )
     handler = logging.StreamHandler(target)
     handler.setFormatter(formatter)
-    if is_json:
-        fast = logging.StreamHandler(target)
-        fast.setFormatter(_AuditFormatter())
-        AUDIT.handlers[:] = [fast]
-    AUDIT.propagate = not is_json
+    AUDIT.stream = target if is_json else None
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
@@ -81,16 +111,6 @@ def configure(
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=True,
     )
-
-
-class _AuditFormatter(logging.Formatter):
-    """Formats the audit log, which has a line for every write, in a tenth of the time of the others."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        """Return the line of a record, whose message is a dictionary."""
-        time = datetime.fromtimestamp(record.created, UTC).isoformat().replace("+00:00", "Z")
-        head = {"event": "request", "logger": record.name, "level": "info", "timestamp": time}
-        return _to_json(head | cast("dict[str, object]", record.msg))
 
 
 class Sampler:

@@ -26,13 +26,13 @@ def _route_without_check() -> AbstractContextManager[Any]:
 
 
 def _only_the_first_of_a_batch() -> AbstractContextManager[Any]:
-    needs_of_all = access._needs_of_all
+    check_command = access.check_command
 
     def changed(machine: Any, command: Any, principal: Any) -> Any:
         first = command.commands[0] if isinstance(command, Batch) else command
-        return needs_of_all(machine, first, principal)
+        return check_command(machine, first, principal)
 
-    return replaced(access, _needs_of_all=changed)
+    return replaced(access, check_command=changed)
 
 
 def _all_events() -> AbstractContextManager[Any]:

@@ -15,8 +15,10 @@ from coterie.config.settings import ConfigError
 from coterie.gateway.auth.jwts import JwtIssuers
 from coterie.gateway.auth.principals import Principals, root_token
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
+from tests.polling import until
 
 SECRET = b"the secret of this cluster"
+
 ISSUER = "https://issuer.example/realms/main"
 POD = "system:serviceaccount:shop:mailer"
 ROLE = f"main:{POD}"
@@ -165,6 +167,15 @@ async def test_an_accepted_jwt_expires(
     while (got := await node.call(token)).status == 200:
         assert time.time() < jwt.decode(token, options={"verify_signature": False})["exp"] + 1
     assert "has expired" in got.body["detail"]
+
+
+async def test_a_wait_ends_when_its_key_is_removed(node: Node, provider: Provider) -> None:
+    await node.set_role(ROLE, "use jobs")
+    waiting = node.api.start(node.call(provider.sign(), "POST /v1/tubes/t/reserve?wait=1h"))
+    await until(lambda: node.api.node.parked)
+    provider.renew()
+    node.issuer.renew()
+    assert (await waiting).status == 401
 
 
 async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider) -> None:

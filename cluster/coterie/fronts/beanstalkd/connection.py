@@ -45,6 +45,7 @@ from coterie.fronts.beanstalkd.parser import BeanstalkdRequest, Parser
 from coterie.fronts.beanstalkd.stats import BeanstalkdStats
 from coterie.fronts.beanstalkd.tubes import DEFAULT, TubesInUse
 from coterie.fronts.shared.front import FrontContext
+from coterie.fronts.shared.node_client import is_forbidden
 from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
 from coterie.fronts.shared.tcp import READ_BYTES, ClientReader
 
@@ -60,6 +61,11 @@ _LOCAL_OPS: Final = frozenset(
     {"use", "watch", "ignore", "list-tube-used", "list-tubes-watched", "quit"}
 )
 """Commands that do not need the cluster."""
+
+_FORBIDDEN: Final = {"put": replies.DRAINING} | dict.fromkeys(
+    ("reserve", "reserve-with-timeout", "kick", "stats", "list-tubes"), replies.UNKNOWN_COMMAND
+)
+"""The protocol has no reply for a missing right. These commands do not have NOT_FOUND either."""
 
 _RELEASED: Final = Failure("released", "by a client of beanstalkd's protocol")
 _BURIED: Final = Failure("buried", "by a client of beanstalkd's protocol")
@@ -194,12 +200,14 @@ class BeanstalkdConnection:
         except SessionRefused:
             self._reply(replies.OUT_OF_MEMORY)
         except CoterieError as error:
-            self._reply(self._error_reply(error))
+            self._reply(self._error_reply(request.op, error))
         if self._replied_bytes > _REPLIES_BYTES_MAX:
             await self._flush()
 
-    def _error_reply(self, error: CoterieError) -> bytes:
+    def _error_reply(self, op: str, error: CoterieError) -> bytes:
         """Return the reply to a request that the cluster has not answered."""
+        if is_forbidden(error):
+            return _FORBIDDEN.get(op, replies.NOT_FOUND)
         if isinstance(error, MemoryFull | DiskFull):
             return replies.OUT_OF_MEMORY
         if error.definite and not isinstance(error, ShuttingDown):
@@ -225,7 +233,7 @@ class BeanstalkdConnection:
         try:
             outcome = await self._client.execute(Batch(commands) if len(puts) > 1 else commands[0])
         except CoterieError as error:
-            self._reply(self._error_reply(error) * len(puts))
+            self._reply(self._error_reply("put", error) * len(puts))
             return
         for one in outcome.outcomes if isinstance(outcome, Batched) else (outcome,):
             if isinstance(one, JobPut):

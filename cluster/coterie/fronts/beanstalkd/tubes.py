@@ -17,6 +17,7 @@ from coterie.api.schema.base import QueueFull
 from coterie.errors import CoterieError
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused
+from coterie.net.senders import SENDER
 
 DEFAULT: Final = "default"
 
@@ -94,6 +95,7 @@ class TubesInUse:
         return name == DEFAULT or name in self.using or name in self.watching
 
     async def _update(self) -> None:
+        SENDER.set(("beanstalkd", ""))  # An update is for all connections.
         try:
             while self._changed:
                 changed, self._changed = tuple(self._changed), {}

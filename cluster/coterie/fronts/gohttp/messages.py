@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 from coterie.errors import CoterieError, ShuttingDown
 from coterie.fronts.gohttp import gojson, queries
+from coterie.fronts.shared.node_client import is_forbidden
 
 TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"
@@ -138,7 +139,8 @@ def failure(error: CoterieError, text: str, status: int = 500) -> GoResponse:
 
     Raises:
         ShuttingDown: the server then closes the connection, like a process that ends.
+        Refused: a right is missing; the server then responds with status 403.
     """
-    if isinstance(error, ShuttingDown):
+    if isinstance(error, ShuttingDown) or is_forbidden(error):
         raise error
     return error_response(text, status)

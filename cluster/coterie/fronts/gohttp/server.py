@@ -23,9 +23,11 @@ from coterie.fronts.gohttp.messages import (
     error_response,
     text_response,
 )
+from coterie.fronts.shared.node_client import is_forbidden
 from coterie.host.clock import monotonic
 from coterie.net.http import SERVER, Connection, HttpError, HttpServer, HttpSettings, RequestHead
 from coterie.net.limits import Limits
+from coterie.net.senders import SENDER, Networks
 
 CONNECTIONS_MAX: Final = 16_384
 BODY_TIMEOUT_S: Final = 60.0
@@ -67,6 +69,7 @@ class GoServer:
         body_bytes_max: the response to a longer body is `too_large`.
         refusal: returns why a request is refused with status 403, or None.
         health_checks: paths that are served even if there are too many connections.
+        trusted_proxies: their header fields name the address of a client.
 
     Attributes:
         in_progress: number of requests without a response.
@@ -84,6 +87,7 @@ class GoServer:
         too_large: GoResponse = TOO_LARGE,
         refusal: Callable[[RequestHead], str | None] = lambda _: None,
         health_checks: Container[str] = (),
+        trusted_proxies: Networks = (),
     ):
         self.name = name
         self.in_progress = 0
@@ -102,6 +106,7 @@ class GoServer:
             fields_max=HEAD_LINES_MAX,
             # The client of ticketd does not encode the names in its queries.
             allows_any_target=True,
+            trusted_proxies=trusted_proxies,
         )
         self._limits = Limits(
             limit=connections_max,
@@ -162,10 +167,13 @@ class GoServer:
         body = await connection.read_body(request, self._body_bytes_max)
         if self._waits is not None and self._waits(head.path) and not connection.begin_wait():
             raise ConnectionResetError
+        SENDER.set((self.name, connection.client))
         self.in_progress += 1
         try:
             return _encode(await self._respond(head, connection.peer, body))
         except (CoterieError, TimeoutError) as error:
+            if is_forbidden(error):
+                return _encode(error_response(str(error), HTTPStatus.FORBIDDEN))
             _log.info("request failed; connection closed", front=self.name, reason=str(error))
             raise ConnectionAbortedError from None
         finally:

@@ -55,7 +55,7 @@ from coterie.fronts.goyaad.rpc import (
     RpcWriter,
 )
 from coterie.fronts.shared.front import Front, FrontContext
-from coterie.fronts.shared.node_client import NodeClient
+from coterie.fronts.shared.node_client import NodeClient, is_forbidden
 from coterie.fronts.shared.sessions import ConnectionSession, SessionKeeper, SessionRefused, name_of
 from coterie.fronts.shared.tcp import READ_BYTES, ClientReader, TcpServer
 from coterie.machine.primitives.jobs.tubes import RESERVED
@@ -151,7 +151,7 @@ class GoyaadFront(Front):
 
         This must be submitted before the next request of the client.
         """
-        self._context.node.issue(command, self._on_confirmed)
+        self._context.client.issue(command, self._on_confirmed)
 
     def _on_confirmed(self, reply: Reply) -> None:
         if isinstance(reply, RequestFailed):
@@ -403,7 +403,7 @@ class _Connection:
             after: int | None = None
             while left > 0 and size < INSPECT_BYTES_MAX:
                 # The state may change between two pages.
-                views = (await self._client.read()).jobs.views
+                views = (await self._client.read(TUBE)).jobs.views
                 now_ms, count = self._node.now_ms(), min(left, _INSPECT_PAGE)
                 page = views.jobs(TUBE, state, now_ms, after=after, limit=count)
                 for job in page:
@@ -462,7 +462,7 @@ class _Connection:
     async def _reserve(self, wait_ms: int) -> Reserved:
         """Retry until there is a job or the time is over.
 
-        Errors of the cluster are not reported, because clients only expect the error for a timeout.
+        Only a missing right is reported, because clients only expect the error for a timeout.
         A job that was reserved without a response becomes ready again.
         """
         until_s = self._clock() + wait_ms / 1000
@@ -475,6 +475,8 @@ class _Connection:
             except ShuttingDown:
                 return Reserved(())
             except CoterieError as error:
+                if is_forbidden(error):
+                    raise
                 _log.info("retrying to reserve a job", front="goyaad", reason=error.detail)
             if isinstance(outcome, Reserved):
                 return outcome

@@ -229,6 +229,7 @@ class PostgresConnection:
         except (OSError, AttributeError) as error:
             # asyncio has no transport if the client has disconnected.
             raise ConnectionResetError("the TLS handshake failed") from error
+        self._reader.close_at_expiry(self._writer)
 
     async def _start(self, body: bytes) -> bool:
         version, given = wire.read_startup(body)

@@ -66,10 +66,12 @@ class SessionLock:
     def __init__(self, client: NodeClient, pool: str = POOL):
         self._client = client
         self._pool = pool
+        # Numbers of sessions are easy to guess, so the ids must also name the principal.
+        self._nonce = f"sessionlock{client.mark}" if client.mark else _NONCE
 
     async def start_session(self) -> int:
         """Open a session, and return its number, which is larger than all earlier ones."""
-        opened = await self._execute(OpenSession(_NONCE, TTL_MS))
+        opened = await self._execute(OpenSession(self._nonce, TTL_MS))
         assert isinstance(opened, SessionOpened)
         # Join the pool.
         try:
@@ -82,11 +84,13 @@ class SessionLock:
 
     async def bump_session(self, number: int | None) -> None:
         """Renew a session for two minutes, unless it has ended."""
-        await self._execute(KeepAlive(_id_of(number)))
+        await self._execute(KeepAlive(self._id_of(number)))
 
     async def end_session(self, number: int | None) -> None:
         """End a session, if it exists; other sessions can get its tasks immediately."""
-        await self._execute(CloseSession(_id_of(number)), ignore=(SessionExpired, SessionNotFound))
+        await self._execute(
+            CloseSession(self._id_of(number)), ignore=(SessionExpired, SessionNotFound)
+        )
 
     async def get_work(
         self, number: int | None, tasks_per_session: int | None
@@ -110,7 +114,7 @@ class SessionLock:
     async def tasks_of(self, number: int | None) -> tuple[AssignedTask, ...]:
         """Return the tasks of a session without renewing it; none if it has ended."""
         pool = await self._read_pool()
-        worker = None if pool is None else pool.workers.get(_id_of(number))
+        worker = None if pool is None else pool.workers.get(self._id_of(number))
         if worker is None:
             return ()
         return tuple(run.task.assignment(run) for run in worker.held.values())
@@ -141,7 +145,7 @@ class SessionLock:
             await self._execute(PutTasks(self._pool, chunk))
 
     async def _work(self, number: int | None, limit: int | None) -> Worked:
-        command = Work(_id_of(number), self._pool, limit)
+        command = Work(self._id_of(number), self._pool, limit)
         outcome = await self._execute(command, ignore=(PoolNotFound,))
         if isinstance(outcome, PoolNotFound):
             # Create the pool.
@@ -149,6 +153,10 @@ class SessionLock:
             outcome = await self._execute(command)
         assert isinstance(outcome, Worked)
         return outcome
+
+    def _id_of(self, number: int | None) -> str:
+        """Return the native id of a session; for NULL or an invalid number, an id that no session has."""
+        return f"{number if number and 0 < number <= _NUMBER_MAX else 0:x}-{self._nonce}"
 
     async def _read_pool(self) -> Pool | None:
         with _sql_errors():
@@ -169,11 +177,6 @@ class SessionLock:
             raise SqlError(_LIMIT_REACHED, text)
         assert not isinstance(outcome, Refusal), outcome
         return outcome
-
-
-def _id_of(number: int | None) -> str:
-    """Return the native id of a session; for NULL or an invalid number, an id that no session has."""
-    return f"{number if number and 0 < number <= _NUMBER_MAX else 0:x}-{_NONCE}"
 
 
 def session_not_found() -> SqlError:

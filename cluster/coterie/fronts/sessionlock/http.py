@@ -142,6 +142,7 @@ class SessionLockFront(Front):
             mux.serve,
             refusal=partial(browsers.refusal, hosts=context.hosts),
             body_bytes_max=BODY_BYTES_MAX,
+            trusted_proxies=context.trusted_proxies,
             too_large=_error("54000", f"the body is too large: use at most {BODY_BYTES_MAX} bytes"),
         )
 

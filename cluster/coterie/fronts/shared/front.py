@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from coterie.fronts.shared.node_client import NodeClient
+from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
 
 
@@ -25,6 +26,7 @@ class FrontContext:
         version: of Coterie.
         hosts: names of this node for browsers, in lower case; see `net.browsers`.
         secrets: of the cluster: the first one is used, and all are accepted. They can change.
+        trusted_proxies: their header fields name the address of a client.
     """
 
     node: NodeApi
@@ -36,6 +38,7 @@ class FrontContext:
     secrets: Sequence[bytes]
     sign_in: Callable[[str], NodeClient] | None = None
     hosts: Container[str] = ()
+    trusted_proxies: Networks = ()
 
 
 class FrontServer(Protocol):

@@ -41,7 +41,6 @@ class SessionKeeper:
     """Opens sessions for the connections of this node, and renews all of them together."""
 
     def __init__(self, context: FrontContext) -> None:
-        self._node = context.node
         self._client = context.client
         self._random_bytes = context.random_bytes
         self._open: dict[str, OnLost] = {}
@@ -134,7 +133,7 @@ class SessionKeeper:
                 self._close(outcome.session)
 
     def _close(self, session: str) -> None:
-        self._node.issue(CloseSession(session))
+        self._client.issue(CloseSession(session))
 
 
 class ConnectionSession:

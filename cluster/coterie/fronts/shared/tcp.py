@@ -14,7 +14,8 @@ import structlog
 from coterie.host.clock import monotonic
 from coterie.net.keepalive import keep_alive
 from coterie.net.limits import BUFFERS, UNCOUNTED_BYTES, Limits
-from coterie.net.tls import Handshake, lacks_certificate
+from coterie.net.senders import SENDER, address_text
+from coterie.net.tls import Handshake, call_at_expiry, lacks_certificate
 
 Serve: TypeAlias = Callable[["ClientReader", asyncio.StreamWriter], Awaitable[None]]
 """Serves one connection, which is closed afterwards. It is cancelled when the server stops."""
@@ -42,6 +43,7 @@ class ClientReader(asyncio.StreamReader):
         self._is_silent = True
         self._is_counted = False
         self._stream: asyncio.Transport | None = None
+        self._certificate_timer: asyncio.TimerHandle | None = None
 
     def set_transport(self, transport: asyncio.BaseTransport) -> None:
         """Called when the connection is made."""
@@ -76,8 +78,14 @@ class ClientReader(asyncio.StreamReader):
         assert self._stream is not None
         self._stream.abort()
 
+    def close_at_expiry(self, writer: asyncio.StreamWriter) -> None:
+        """Close the connection when the certificate of the client expires, if it has one."""
+        self._certificate_timer = call_at_expiry(writer, writer.transport.abort)
+
     def closed(self) -> None:
         """Called when the connection has ended."""
+        if self._certificate_timer is not None:
+            self._certificate_timer.cancel()
         self._limits.closed(self)
         BUFFERS.update(self, 0)
 
@@ -172,6 +180,8 @@ class TcpServer:
             reader.closed()
 
     async def _run(self, reader: ClientReader, writer: asyncio.StreamWriter) -> None:
+        SENDER.set((self.name, address_text(writer.get_extra_info("peername"))))
+        reader.close_at_expiry(writer)
         try:
             sock = writer.get_extra_info("socket")
             if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):

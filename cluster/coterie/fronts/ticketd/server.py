@@ -108,7 +108,10 @@ class TicketdFront(Front):
             {pattern: _with_errors(handler) for pattern, handler in handlers.items()}
         )
         self._server = GoServer(
-            "ticketd", router.serve, refusal=partial(browsers.refusal, hosts=context.hosts)
+            "ticketd",
+            router.serve,
+            refusal=partial(browsers.refusal, hosts=context.hosts),
+            trusted_proxies=context.trusted_proxies,
         )
 
     # Sessions.

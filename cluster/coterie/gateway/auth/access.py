@@ -1,28 +1,28 @@
 """Access control: the check of every request.
 
 What a request needs follows from the contract: a read needs `read` for the object in its path, and a
-command needs its `verb` for the objects that it names.
+command needs its `verb` for the objects that it names, or `admin` if it has the effect of an
+administrator's command.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
-from coterie.api.jobs import JobNotFound
+from coterie.api.jobs import JobNotFound, ReserveJob
 from coterie.api.schema.base import Command
-from coterie.errors import Refused
-from coterie.gateway.auth.principals import KIND_OF, KINDS, FrontPrincipal, NotYetKnown, Principal
+from coterie.api.tasks import PutTasks, RunTask
+from coterie.gateway.auth.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.access import Access
-from coterie.node.api import NodeApi
+from coterie.machine.primitives.tasks.pools import TaskTiming
 
 
 class Need(NamedTuple):
@@ -39,7 +39,7 @@ class Need(NamedTuple):
 def check(
     machine: Machine, route: Route, request: ParsedRequest, command: Command | None
 ) -> tuple[ParsedRequest, list[Need]]:
-    """Refuse a request that its principal may not send. This is the only place that checks rights.
+    """Refuse a request that its principal may not send.
 
     Args:
         command: of a request that changes the state.
@@ -52,8 +52,8 @@ def check(
     """
     principal = request.principal
     if command is not None:
-        needs = _needs_of_all(machine, command, principal)
-    elif isinstance(route, Backup) or (isinstance(route, Local) and route.method != "GET"):
+        return request, check_command(machine, command, principal)
+    if isinstance(route, Backup) or (isinstance(route, Local) and route.method != "GET"):
         needs = [Need("admin", route.tag)]
     elif "prefix" in request.query and not request.path and route.tag != "watch":
         # A list: only the names that may be read.
@@ -63,40 +63,20 @@ def check(
         request = replace(request, query={**request.query, "prefixes": prefixes})
     else:
         needs = _needs_to_read(machine, route, request)
-    _require(principal, needs)
+    require(principal, needs)
     return request, needs
 
 
-class FrontGuard:
-    """Checks what clients of a front may do; see `fronts.node_client.Guard`.
+def check_command(machine: Machine, command: Command, principal: Principal) -> list[Need]:
+    """Return the rights that a command, or each command of a batch, needs.
 
-    Args:
-        rights: returns the rights that they have now. It may raise a Problem.
+    Raises:
+        Problem: `forbidden`.
     """
-
-    def __init__(self, node: NodeApi, rights: Callable[[Access], Iterable[str]]) -> None:
-        self._node = node
-        self._rights = rights
-        self._principal = FrontPrincipal("fronts", ())
-
-    def __call__(self, command: Command | None, kind: str, name: str) -> None:
-        machine = self._node.machine
-        try:
-            rights = tuple(dict.fromkeys(self._rights(machine.access)))
-            if rights != self._principal.rights:
-                self._principal = FrontPrincipal("fronts", rights)
-            principal = self._principal
-            if command is not None:
-                _require(principal, _needs_of_all(machine, command, principal))
-            elif kind:
-                _require(principal, [Need("read", kind, name)])
-        except Problem as problem:
-            raise Refused(
-                problem.detail,
-                code=problem.code,
-                status=problem.status,
-                reason=dict(problem.reason),
-            ) from None
+    commands = command.commands if isinstance(command, Batch) else (command,)
+    needs = [need for one in commands for need in _needs_of(machine, one, principal)]
+    require(principal, needs)
+    return needs
 
 
 def forbidden(principal: Principal, need: Need) -> Problem:
@@ -108,16 +88,11 @@ def forbidden(principal: Principal, need: Need) -> Problem:
     )
 
 
-def _require(principal: Principal, needs: Iterable[Need]) -> None:
+def require(principal: Principal, needs: Iterable[Need]) -> None:
+    """Raise the problem `forbidden` unless a principal has these rights."""
     for need in needs:
         if not principal.may(*need):
             raise forbidden(principal, need)
-
-
-def _needs_of_all(machine: Machine, command: Command, principal: Principal) -> list[Need]:
-    """Return the rights that a command, or each command of a batch, needs."""
-    commands = command.commands if isinstance(command, Batch) else (command,)
-    return [need for one in commands for need in _needs_of(machine, one, principal)]
 
 
 def _needs_of(machine: Machine, command: Command, principal: Principal) -> Iterable[Need]:
@@ -133,9 +108,37 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
             raise forbidden(principal, Need("admin", "sessions"))
     if kind in {"sessions", "access"}:
         return [Need(command.verb, kind)]
+    verb = "admin" if _administers(machine, command) else command.verb
     if (job := getattr(command, "job", None)) is not None:
-        return _needs_of_job(machine, principal, command.verb, job)
-    return [Need(command.verb, kind, name) for name in command.object_names() or [""]]
+        return _needs_of_job(machine, principal, verb, job)
+    return [Need(verb, kind, name) for name in command.object_names() or [""]]
+
+
+def _administers(machine: Machine, command: Command) -> bool:
+    """Return whether a command for users removes tasks, configures a pool, or overrides a pause."""
+    if type(command) is PutTasks:
+        if command.replace or command.cap is not None or command.give_back is not None:
+            return True
+        # A task that is put without its schedule also loses its pause.
+        return any(
+            _timing(machine, command.pool, new.id) is not None
+            if new.schedule is None
+            else new.paused is not None
+            for new in command.tasks
+        )
+    if type(command) is RunTask:
+        timing = _timing(machine, command.pool, command.task)
+        return timing is not None and timing.paused
+    if type(command) is ReserveJob:
+        job = machine.jobs.store.jobs.get(command.job)
+        return job is not None and job.tube.pause is not None
+    return False
+
+
+def _timing(machine: Machine, pool_name: str, id: str) -> TaskTiming | None:
+    pool = machine.tasks.pools.get(pool_name)
+    task = None if pool is None else pool.tasks.get(id)
+    return None if task is None else task.timing
 
 
 def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> list[Need]:
@@ -164,7 +167,8 @@ def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) ->
 
     Raises:
         NotYetKnown: there was no such job yet.
-        Problem: the principal may not read the tube, so the refusal does not name it.
+        Problem: the principal may not read the tube, so the refusal does not name it; or it has the
+            right for no tube at all.
     """
     store = machine.jobs.store
     if (job := store.jobs.get(id)) is not None:
@@ -176,6 +180,8 @@ def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) ->
                 Need(verb, "jobs")._asdict(),
             )
         return [Need(verb, "jobs", job.tube.name)]
+    if not principal.prefixes(verb, "jobs"):
+        raise forbidden(principal, Need(verb, "jobs"))
     if id > store.last_id:
         problem = problem_of(JobNotFound(id))
         raise NotYetKnown(problem.code, problem.detail, problem.reason)

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from coterie.api.access import BUILT_IN_ROLES
+from coterie.api.access import BUILT_IN_ROLES, CERTIFICATES, FRONTS_PRINCIPAL, ROOT
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Verb
 from coterie.gateway.replies import Problem
@@ -34,7 +34,6 @@ KINDS: Final = (*KIND_OF.values(), "access", "cluster")
 KNOWN_MAX: Final = 10_000
 """Tokens whose principals are cached."""
 
-ROOT_ID: Final = "root"
 _ROOT_LABEL: Final = b"coterie root token, version 1"
 _MARK: Final = re.compile("-[0-9a-f]{12}$")
 _SCOPED_KEY_LENGTH_MAX: Final = 240
@@ -55,9 +54,10 @@ class Principal:
         name: as its token says; empty if it is unknown.
         mark: end of the ids of its sessions.
         expires_ms: wall time at which its token expires.
+        token_id: id of its token; None for JWTs and certificates.
     """
 
-    __slots__ = ("_prefixes", "expires_ms", "mark", "name", "rights", "roles")
+    __slots__ = ("_prefixes", "expires_ms", "mark", "name", "rights", "roles", "token_id")
 
     def __init__(
         self,
@@ -65,8 +65,11 @@ class Principal:
         rights: Iterable[str],
         roles: tuple[str, ...] = (),
         expires_ms: int | None = None,
+        *,
+        token_id: str | None = None,
     ) -> None:
         self.name = name
+        self.token_id = token_id
         self.roles = roles
         self.rights = tuple(dict.fromkeys(rights))
         self.expires_ms = expires_ms
@@ -120,6 +123,10 @@ class Principal:
 class FrontPrincipal(Principal):
     """The clients of fronts. Their sessions have no mark, because older systems have other ids."""
 
+    def __init__(self, role: str, rights: Iterable[str]) -> None:
+        super().__init__(FRONTS_PRINCIPAL, rights, (role,))
+        self.mark = ""
+
     def owns(self, session: str) -> bool:
         return _MARK.search(session) is None or self.may("admin", "sessions", "")
 
@@ -168,8 +175,7 @@ class Principals:
         Raises:
             Problem: the client is unknown, but access control is on.
         """
-        keys = None if self._issuers is None else self._issuers.revision
-        as_of = (access, access.revision, keys, *self._secrets)
+        as_of = self.revision(access)
         if as_of != self._as_of or len(self._known) >= KNOWN_MAX:
             self._known.clear()
             self._as_of = as_of
@@ -184,12 +190,17 @@ class Principals:
             self._known[authorization or names] = principal
         return principal
 
+    def revision(self, access: Access) -> tuple[object, ...]:
+        """Return a value that changes with all tokens, roles, keys and secrets."""
+        keys = None if self._issuers is None else self._issuers.revision
+        return (access, access.revision, keys, *self._secrets)
+
     def _identify(
         self, access: Access, authorization: str | None, names: tuple[str, ...]
     ) -> Principal:
         if not authorization:
             if names:
-                return _with_role(access, names)
+                return _with_role(access, tuple(f"{CERTIFICATES}:{name}" for name in names))
             detail = "send an access token: Authorization: Bearer ct_…"
             raise Problem("access_token_missing", detail, headers=_CHALLENGE)
         scheme, _, token = authorization.strip().partition(" ")
@@ -210,10 +221,10 @@ class Principals:
     def _of_token(self, access: Access, text: str) -> Principal | None:
         start, _, secret = text.rpartition("_")
         id = start.removeprefix("ct_")
-        if id == ROOT_ID:
+        if id == ROOT:
             known = [root_token(key).encode() for key in self._secrets]
             matches = [hmac.compare_digest(token, text.encode()) for token in known]
-            return Principal("root", ("admin *",)) if any(matches) else None
+            return Principal(ROOT, ("admin *",), token_id=ROOT) if any(matches) else None
         token = access.tokens.names.get(id)
         if token is None or not start.startswith("ct_"):
             return None
@@ -221,13 +232,13 @@ class Principals:
         if not hmac.compare_digest(digest, token.digest):
             return None
         rights = rights_of(access, token.roles)
-        return Principal(token.principal, rights, token.roles, token.expires_ms)
+        return Principal(token.principal, rights, token.roles, token.expires_ms, token_id=id)
 
 
 def _with_role(access: Access, names: tuple[str, ...], expires_ms: int | None = None) -> Principal:
     """Return the principal with the first of these names that is also the name of a role.
 
-    The built-in roles do not count, because a client may be called "admin" by chance.
+    The names have a prefix with a colon, so that a client cannot get a role that is meant for others.
 
     Raises:
         NotYetKnown: there is no such role.
@@ -249,4 +260,4 @@ def rights_of(access: Access, roles: Iterable[str]) -> Iterator[str]:
 
 def root_token(secret: bytes) -> str:
     """Return the token that may do everything, derived from the secret of a cluster."""
-    return f"ct_{ROOT_ID}_{hmac.digest(secret, _ROOT_LABEL, 'sha256').hex()}"
+    return f"ct_{ROOT}_{hmac.digest(secret, _ROOT_LABEL, 'sha256').hex()}"

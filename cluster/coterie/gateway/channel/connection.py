@@ -27,10 +27,10 @@ from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
-from coterie.gateway.exchange import ABANDONED_STATUS, Exchange
+from coterie.gateway.exchange import Exchange
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.route import Route, Stream, Target
-from coterie.gateway.replies import Problem, Response
+from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered

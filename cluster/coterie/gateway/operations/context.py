@@ -7,8 +7,10 @@ from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.auth.principals import Principals
+from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.lanes import RequestLimits
 from coterie.gateway.operations.route import Route
@@ -38,6 +40,7 @@ class Context:
         passes: signs and checks the passes of waiting rooms.
         hub: the streams of events.
         principals: finds out who sends a request.
+        waits: ends the waits of clients that lose their rights.
         heartbeat_s: time between two messages of a stream without events.
         hosts: names of this node for browsers.
         otel: records spans, if OpenTelemetry is on.
@@ -58,6 +61,8 @@ class Context:
     passes: Passes
     hub: Hub
     principals: Principals
+    waits: WaitChecker
+    audit: AuditLog
     heartbeat_s: float
     hosts: Container[str]
     otel: Exporter | None = None

@@ -12,6 +12,7 @@ from coterie.api.problems import REFUSALS
 from coterie.api.schema.base import Outcome
 from coterie.gateway.replies import base, batch
 from coterie.gateway.replies.base import (
+    ABANDONED_STATUS,
     ACCESS_CODES,
     CBOR,
     CLUSTER_CODES,
@@ -32,6 +33,7 @@ from coterie.gateway.replies.base import (
 from coterie.gateway.replies.derived import reply_of, struct_of
 
 __all__ = [
+    "ABANDONED_STATUS",
     "ACCESS_CODES",
     "CBOR",
     "CLUSTER_CODES",

@@ -19,6 +19,9 @@ PROBLEM_CBOR: Final = "application/problem+cbor"
 OUR_FAULT_STATUS_MIN: Final = 500
 TYPE_PREFIX: Final = "urn:coterie:problem:"
 
+ABANDONED_STATUS: Final = 499
+"""Status in the metrics and the audit log if the client disconnects before the response."""
+
 CLUSTER_HEADER: Final = "Coterie-Cluster"
 STALE_HEADER: Final = "Coterie-Stale-Ms"
 

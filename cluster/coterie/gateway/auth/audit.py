@@ -1,0 +1,114 @@
+"""The audit log: a line for each request that may have changed something, and a sample of the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from coterie.api.batch import Batch, Batched
+from coterie.api.contract import COMMANDS
+from coterie.api.schema.base import Command, Outcome, Refusal
+from coterie.gateway.auth.access import Need
+from coterie.gateway.auth.principals import Principal
+from coterie.telemetry import logs
+
+SAMPLE_S: Final = 10.0
+SAMPLE_LINES: Final = 10
+"""Lines in `SAMPLE_S` for the requests without an effect, for each principal and status."""
+
+_SAMPLE_CALL_MAX: Final = 200
+
+# fmt: off
+_SHOWN: Final = frozenset({
+    "fifo", "job", "name", "pool", "room", "session", "task", "tube", "tubes", "force", "replace",
+    "id", "objects", "principal", "rights", "role", "roles",
+})
+"""The fields of commands that are logged. Data of clients and digests of tokens are not."""
+# fmt: on
+
+_FIELDS: Final = {
+    command: tuple(field for field in command.__struct_fields__ if field in _SHOWN)
+    for command in COMMANDS
+}
+
+
+class AuditLog:
+    """Writes the lines of the gateway, or of the fronts."""
+
+    def __init__(self) -> None:
+        # Requests without an effect in the current period, by principal and status.
+        self._counts: Counter[tuple[str, int]] = Counter()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def changed(
+        self,
+        principal: Principal,
+        address: str,
+        call: str,
+        status: int,
+        *,
+        needs: Iterable[Need],
+        index: int | None,
+        command: Command | None,
+        outcome: Outcome | None,
+    ) -> None:
+        """Log a request that has changed something, or may have.
+
+        Args:
+            call: method and path, or the name of a front.
+            needs: the rights that allowed it.
+            index: its position in the log, if that is known.
+        """
+        line = _line(principal, address, call, status)
+        line["rights"] = list(dict.fromkeys(map(str, needs)))
+        line["index"] = index
+        if type(command) is Batch:
+            line["commands"] = commands = [_describe(one) for one in command.commands]
+            outcomes = outcome.outcomes if type(outcome) is Batched else ()
+            for described, one in zip(commands, outcomes, strict=False):
+                if isinstance(one, Refusal):
+                    described["refused"] = one.code
+        elif command is not None:
+            line["commands"] = [_describe(command)]
+        logs.AUDIT.write("request", line)
+
+    def unchanged(self, principal: Principal, address: str, call: str, status: int) -> bool:
+        """Log a request without an effect, or only count it if there are many. Return whether it was logged."""
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(SAMPLE_S, self.summarize)
+        key = (principal.name, status)
+        self._counts[key] += 1
+        if self._counts[key] > SAMPLE_LINES:
+            return False
+        logs.AUDIT.write("request", _line(principal, address, call[:_SAMPLE_CALL_MAX], status))
+        return True
+
+    def summarize(self) -> None:
+        """Log the numbers of the requests that were only counted, and begin a new period."""
+        if self._timer is not None:
+            self._timer.cancel()
+        counts, self._counts, self._timer = self._counts, Counter(), None
+        for (principal, status), count in counts.items():
+            if count > SAMPLE_LINES:
+                line = {"principal": principal, "status": status, "count": count - SAMPLE_LINES}
+                logs.AUDIT.write("requests left out", line)
+
+
+def _line(principal: Principal, address: str, call: str, status: int) -> dict[str, object]:
+    return {
+        "principal": principal.name,
+        "token": principal.token_id,
+        "address": address,
+        "call": call,
+        "status": status,
+    }
+
+
+def _describe(command: Command) -> dict[str, object]:
+    described: dict[str, object] = {"command": type(command).__name__}
+    for field in _FIELDS[type(command)]:
+        if value := getattr(command, field):
+            described[field] = value
+    return described

@@ -1,0 +1,163 @@
+"""Access control and the audit log for the clients of fronts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import structlog
+
+from coterie.api.schema.base import Command
+from coterie.errors import CoterieError, Refused
+from coterie.gateway import replies
+from coterie.gateway.auth.access import Need, check_command, require
+from coterie.gateway.auth.audit import AuditLog
+from coterie.gateway.auth.principals import (
+    ANYBODY,
+    FrontPrincipal,
+    Principal,
+    Principals,
+    rights_of,
+)
+from coterie.gateway.auth.waits import WaitChecker
+from coterie.gateway.replies import ABANDONED_STATUS, Problem
+from coterie.machine.primitives.access import Access
+from coterie.net.senders import SENDER
+from coterie.node.api import NodeApi
+from coterie.node.pending import Reply, RequestAnswered
+
+_log: Final = structlog.get_logger("coterie.fronts")
+
+
+class FrontAccess:
+    """Makes the guards of all fronts of a node."""
+
+    def __init__(self, node: NodeApi, principals: Principals) -> None:
+        self.node = node
+        self.audit = AuditLog()
+        self.waits = WaitChecker(node, principals)
+        self._principals = principals
+
+    def with_role(self, role: str) -> FrontGuard:
+        """Return the guard of clients that have no tokens."""
+        principal = FrontPrincipal(role, ())
+
+        def find(access: Access) -> Principal:
+            nonlocal principal
+            rights = tuple(dict.fromkeys(rights_of(access, (role,))))
+            if rights != principal.rights:
+                principal = FrontPrincipal(role, rights)
+            return principal
+
+        return FrontGuard(self, find)
+
+    def with_token(self, token: str) -> FrontGuard:
+        """Return the guard of a client that has sent an access token.
+
+        Raises:
+            Refused: the token is not valid.
+        """
+        return FrontGuard(self, lambda access: self._principals.find(access, f"Bearer {token}"))
+
+
+class FrontGuard:
+    """Checks and logs the requests of one principal; see `fronts.shared.node_client.Guard`.
+
+    Args:
+        find: returns the principal with its current rights, or raises a Problem.
+    """
+
+    def __init__(self, access: FrontAccess, find: Callable[[Access], Principal]) -> None:
+        self._access = access
+        self._find = find
+        self._principal = ANYBODY
+        self.check_read("", "")
+
+    @property
+    def principal(self) -> str:
+        """Name of the principal."""
+        return self._principal.name
+
+    @property
+    def mark(self) -> str:
+        """End of the ids of its sessions."""
+        return self._principal.mark
+
+    def check(self, command: Command) -> Sequence[Need]:
+        """Return the rights that allow a command, or raise Refused."""
+        machine = self._access.node.machine
+        try:
+            self._principal = self._find(machine.access)
+            return check_command(machine, command, self._principal)
+        except Problem as problem:
+            raise self._refusal(problem) from None
+
+    def check_read(self, kind: str, name: str) -> None:
+        """Raise Refused unless the client may read an object. Without a kind, check only its token."""
+        try:
+            self._principal = self._find(self._access.node.machine.access)
+            require(self._principal, [Need("read", kind, name)] if kind else ())
+        except Problem as problem:
+            raise self._refusal(problem) from None
+
+    @contextmanager
+    def waiting(self, command: Command, end: Callable[[], object]) -> Iterator[None]:
+        """Call `end` if the client loses a right that a waiting command needs."""
+
+        def check() -> Principal | None:
+            machine = self._access.node.machine
+            try:
+                principal = self._find(machine.access)
+                check_command(machine, command, principal)
+            except Problem:
+                end()
+                return None
+            return principal
+
+        self._access.waits.add(check, self._principal)
+        try:
+            yield
+        finally:
+            self._access.waits.discard(check)
+
+    def record(self, command: Command, needs: Sequence[Need], reply: Reply | None) -> None:
+        """Write the audit log. Without a reply, the client has disconnected."""
+        (front, address), outcome, index = SENDER.get(), None, None
+        if reply is None:
+            status, has_effect = ABANDONED_STATUS, True
+        elif isinstance(reply, RequestAnswered):
+            outcome, index = reply.outcome, reply.index
+            assert outcome is not None
+            status, has_effect = outcome.http_status, not outcome.changed_nothing
+        else:
+            status, has_effect = replies.from_error(reply.error).status, not reply.error.definite
+        audit, principal = self._access.audit, self._principal
+        if has_effect:
+            audit.changed(
+                principal,
+                address,
+                front,
+                status,
+                needs=needs,
+                index=index,
+                command=command,
+                outcome=outcome,
+            )
+        else:
+            audit.unchanged(principal, address, front, status)
+
+    def _refusal(self, problem: Problem) -> CoterieError:
+        """Log a refusal, because most protocols cannot tell its reason to the client."""
+        (front, address), principal = SENDER.get(), self._principal
+        if problem.code in replies.ACCESS_CODES:
+            is_logged = self._access.audit.unchanged(principal, address, front, problem.status)
+            if is_logged and problem.code == "forbidden":
+                _log.warning(
+                    "a client of a front lacks a right",
+                    front=front,
+                    roles=principal.roles,
+                    reason=problem.detail,
+                )
+        reason = dict(problem.reason)
+        return Refused(problem.detail, code=problem.code, status=problem.status, reason=reason)

@@ -1,0 +1,232 @@
+"""The right that each field of each command needs. A new field must be added to the table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
+
+import pytest
+
+from coterie.api.batch import SINGLE_COMMANDS, Batch
+from coterie.api.jobs import CancelJob, PutJob
+from coterie.api.schema.base import Command
+from coterie.gateway.auth.access import check_command
+from coterie.gateway.auth.principals import Principal
+from coterie.gateway.replies import Problem
+from coterie.machine.machine import Machine
+from coterie.testing.local_node import LocalNode
+from tests.gateway.auth.test_access import client, guarded
+from tests.gateway.conftest import MakeApi
+
+_REVOKE = "@name token reason force wait_ms"
+_SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
+
+FIELDS = {
+    "admin access": {
+        "SetRole": "role rights",
+        "DeleteRole": "role",
+        "SetToken": "id digest principal roles ttl_ms",
+        "DeleteToken": "id",
+        "SetQuota": "objects limit",
+        "DeleteQuota": "objects",
+    },
+    "use sessions": {
+        "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",
+        "KeepAlive": "$session",
+        "KeepAliveMany": "$sessions",
+        "CloseSession": "$session",
+        "RevokeSession": "$session reason force wait_ms",
+    },
+    "use locks": {
+        "AcquireLock": "$session @name shared priority wait_ms note",
+        "ReleaseLock": "$session @name token",
+        "AcquireLocks": "$session @locks priority wait_ms",
+        "ReleaseLocks": "$session @locks",
+    },
+    "admin locks": {"RevokeLock": _REVOKE},
+    "use semaphores": {
+        "AcquireSemaphore": "$session @name units priority wait_ms note",
+        "ReleaseSemaphore": "$session @name token units",
+    },
+    "admin semaphores": {
+        "SetSemaphore": "@name limit",
+        "DeleteSemaphore": "@name",
+        "RevokeUnits": _REVOKE,
+    },
+    "use barriers": {
+        "EnterBarrier": "$session @name size wait_ms",
+        "LeaveBarrier": "$session @name token wait_ms",
+    },
+    "admin barriers": {"RevokeMember": _REVOKE},
+    "use tickets": {
+        "IssueTicket": "$session @name ticket data is_text refresh",
+        # `anybody` equals issuing the ticket again, and then revoking it.
+        "RevokeTicket": "$session @name ticket anybody",
+        "ClaimTicket": "$session @name wait_ms ticket another",
+        "ReleaseTicket": "$session @name ticket token",
+        "LockResource": "$session @name",
+        "UnlockResource": "$session @name",
+    },
+    "admin tickets": {"RevokeClaim": f"{_REVOKE} ticket"},
+    "use fifos": {
+        # The queue must allow these timeouts.
+        "JoinFifo": "@fifo ticket wait_timeout_ms accept_timeout_ms done_timeout_ms lenient",
+        "AwaitTurn": "@fifo ticket wait_ms",
+        "FinishTurn": "@fifo ticket token",
+        "LeaveFifo": "@fifo ticket",
+        "ReturnTurn": "@fifo ticket token",
+    },
+    "admin fifos": {
+        "CreateFifo": "@fifo wait_timeout_ms accept_timeout_ms done_timeout_ms "
+        "unused_destroy_timeout_ms allow_overrides drops_tickets",
+        "DeleteFifo": "@fifo force",
+    },
+    "use rooms": {"JoinRoom": "@room"},
+    "admin rooms": {
+        "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new",
+        "DeleteRoom": "@room",
+    },
+    "use jobs": {
+        "PutJob": "@tube body is_text priority delay_ms ttr_ms key @dead_letter.tube "
+        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime",
+        "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker",
+        "ReserveJob": "@job $session",
+        "DeleteJob": "@job token",
+        "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime",
+        "BuryJob": "@job token priority error",
+        "TouchJob": "@job token",
+        "KickJob": "@job",
+        "KickTube": "@tube bound",
+        "CancelJob": "@job",
+        "CancelKey": "@tube key",
+        "ReturnJob": "@job token",
+        "KeepTubes": "$session @keep @drop",
+    },
+    "admin jobs": {"PauseTube": "@tube for_ms", "PurgeTube": "@tube state"},
+    "use tasks": {
+        "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
+        "!cap !give_back " + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
+        "Work": "$session @pool limit wait_ms only confirm",
+        "FinishTasks": "$session @pool tasks",
+        "ReleaseTasks": "$session @pool tasks delay_ms error final",
+        "LeavePool": "$session @pool",
+        "RunTask": "@pool task",
+        # Only the leader sends it.
+        "SetSlot": "@pool task revision slot_ms jitter_ms missed wall_ms catchup_ms",
+    },
+    "admin tasks": {
+        "RemoveTask": "@pool task",
+        "RemovePool": "@pool",
+        "PauseTask": "@pool task paused",
+        "RevokeTasks": f"{_REVOKE} task",
+    },
+}
+"""Commands by their right. `@` marks the fields that name an object for which the client needs this right, `$`
+those with a session that it must own, and `!` those that need `admin` if they are set. Others need nothing."""
+
+ROWS = {
+    name: (right, fields.split()) for right, rows in FIELDS.items() for name, fields in rows.items()
+}
+OWN_JOB, OTHER_JOB = 1, 2
+
+
+def paths_of(kind: Any, path: str = "") -> Iterator[str]:
+    """Return the fields of a command, with those of its nested values."""
+    fields = getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", None)
+    if fields and kind.__name__ != "Failure":
+        for field in fields:
+            yield from paths_of(get_type_hints(kind)[field], f"{path}.{field}".lstrip("."))
+    else:
+        nested = {inner for part in get_args(kind) for inner in paths_of(part, path)} - {path}
+        yield from nested or {path}
+
+
+def sample(kind: Any, values: Mapping[str, Any], path: str = "") -> Any:
+    """Return a value in which every field is set. `values` replace the texts, numbers and switches."""
+    if get_origin(kind) in {Union, UnionType}:
+        kind = next(one for one in get_args(kind) if one is not NoneType)
+    if fields := getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", None):
+        hints = get_type_hints(kind)
+        return kind(*(sample(hints[one], values, f"{path}.{one}".lstrip(".")) for one in fields))
+    if get_origin(kind) is tuple:
+        return tuple(sample(one, values, path) for one in get_args(kind) if one is not ...)
+    return values.get(path, "other" if kind is str else 1)
+
+
+def is_allowed(machine: Machine, command: Command, *rights: str) -> bool:
+    """Return whether "ann" may send a command. The answer must be the same in a batch."""
+    answers = set()
+    for one in (command, Batch((command,))):
+        try:
+            check_command(machine, one, Principal("ann", rights))
+        except Problem as problem:
+            answers.add(problem.code != "forbidden")
+        else:
+            answers.add(True)
+    (answer,) = answers
+    return answer
+
+
+def own_values(fields: list[str]) -> dict[str, Any]:
+    """Return values for the marked fields that "ann" may send with the right for the name "own"."""
+    values = {"@": "own", "$": f"1-a{Principal('ann', ()).mark}", "!": None}
+    marked = {field[1:]: values[field[0]] for field in fields if field[0] in values}
+    return marked | {"job": OWN_JOB, "wait_ms": 0}  # A batch cannot wait.
+
+
+def test_the_table_has_every_field() -> None:
+    listed = {name: {one.lstrip("@$!") for one in fields} for name, (_, fields) in ROWS.items()}
+    assert listed == {kind.__name__: set(paths_of(kind)) for kind in SINGLE_COMMANDS}
+
+
+@pytest.mark.parametrize("kind", SINGLE_COMMANDS, ids=lambda kind: kind.__name__)
+def test_each_field_needs_its_right(kind: type[Command]) -> None:
+    node = LocalNode()
+    for tube in ("own", "other"):
+        node.carry_out(PutJob(tube, b""))
+    machine, (right, fields) = node.machine, ROWS[kind.__name__]
+    if any(field.startswith("@") for field in fields):
+        right += "/own"
+    values = own_values(fields)
+    command = sample(kind, values)
+    assert is_allowed(machine, command, right)
+    weaker = "use *" if right.startswith("admin") else "read *"
+    assert not is_allowed(machine, command, weaker)
+    for field in fields:
+        if field[0] in "@$":
+            foreign = sample(kind, values | {field[1:]: OTHER_JOB if field == "@job" else "other"})
+            assert not is_allowed(machine, foreign, right), field
+        elif field[0] == "!":
+            changed = sample(kind, values | {field[1:]: field == "!replace"})
+            assert not is_allowed(machine, changed, right), field
+            assert is_allowed(machine, changed, right.replace("use", "admin")), field
+    if "@job" in fields:
+        # Also if the job is gone, or does not exist yet.
+        node.carry_out(CancelJob(OWN_JOB))
+        for job in (OWN_JOB, 99):
+            assert not is_allowed(machine, sample(kind, values | {"job": job}), "use locks", weaker)
+
+
+async def test_only_an_administrator_overrides_a_pause(make_api: MakeApi) -> None:
+    """A user can change a schedule, which stays paused."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use tasks", "use jobs")
+    put, run = "PUT /v1/pools/p/tasks", "POST /v1/pools/p/tasks/t/run"
+    assert (await ann.call(put, {"tasks": [{"id": "t", "schedule": "1h"}]})).status == 200
+    assert (await ann.call(run)).status == 200
+    await ann.call("POST /v1/tubes/t/jobs", {"body": "x"})
+    assert (await root.call("POST /v1/pools/p/tasks/t/pause")).status == 200
+    assert (await root.call("PUT /v1/tubes/t/pause", {"for": "1h"})).status == 200
+    assert (await ann.call(put, {"tasks": [{"id": "t", "schedule": "2h"}]})).status == 200
+    assert (await ann.call("GET /v1/pools/p/tasks/t")).body["schedule"]["paused"]
+    for call in (
+        (run, None),
+        ("POST /v1/jobs/1/reserve", {}),
+        (put, {"tasks": [{"id": "t", "schedule": {"every": "2h", "paused": False}}]}),
+        (put, {"tasks": [{"id": "t"}]}),
+    ):
+        refused = await ann.call(*call)
+        assert (refused.status, refused.body["verb"]) == (403, "admin"), call
+        assert (await root.call(*call)).status == 200
