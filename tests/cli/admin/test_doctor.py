@@ -235,6 +235,23 @@ def test_a_running_cluster_is_checked(shell: Shell) -> None:
     assert (ran.code, found["cluster"], found["clock"]) == (0, "ok", "ok")
 
 
+async def test_a_missing_right_of_the_fronts_is_named(shell: Shell, tmp_path: Path) -> None:
+    fronts = {"front_ticketd": "127.0.0.1:0", "front_goyaad": "127.0.0.1:0"}
+    config = config_of(tmp_path, access=True, front_role="old", **fronts)
+
+    async def check() -> Finding:
+        findings = await examine(config, [f"http://{shell.endpoint}"], 3_000)
+        (finding,) = (each for each in findings if each.check == "front role")
+        return finding
+
+    assert (await check())[1:3] == ("wrong", 'there is no role "old"')
+    await asyncio.to_thread(shell.line, 'coterie roles set old "use jobs"')
+    finding = await check()
+    assert (finding.state, '"use tickets", so ticketd' in finding.found) == ("warning", True)
+    await asyncio.to_thread(shell.line, finding.hint.partition(": ")[2])
+    assert (await check()).state == "ok"
+
+
 def test_exit_codes(tmp_path: Path) -> None:
     """1 for problems, 2 for invalid settings."""
     with serving() as endpoint:

@@ -25,6 +25,8 @@ from coterie.client.rpc.responses import ClusterView
 from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import Address
+from coterie.fronts.registry import RIGHTS
+from coterie.gateway.auth.principals import Principal
 from coterie.host.clock import SKEW_MS_MAX, monotonic
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
 
@@ -208,6 +210,28 @@ def cluster_health(
         found = f"{compared} of {len(best.nodes)} nodes have the same state at index {best.applied}"
         findings.append(Finding("digests", "ok", found))
     return findings
+
+
+def front_rights(config: Config, rights: Iterable[str] | None) -> list[Finding]:
+    """Check that `front_role` allows all requests of the fronts.
+
+    Args:
+        rights: of that role; None if it does not exist.
+    """
+    check, role = "front role", config.front_role
+    needed = {name: RIGHTS[name] for name in config.fronts if name in RIGHTS}
+    words = " ".join(f'"{right}"' for right in dict.fromkeys((*(rights or ()), *needed.values())))
+    hint = f"to allow all requests: coterie roles set {role} {words}"
+    if rights is None:
+        return [Finding(check, "wrong", f'there is no role "{role}"', hint)]
+    principal, findings = Principal(role, rights), []
+    for name, right in needed.items():
+        verb, _, objects = right.partition(" ")
+        kind, _, prefix = objects.partition("/")
+        if not principal.may(verb, kind, prefix):
+            found = f'"{role}" lacks the right "{right}", so {name} refuses some or all requests'
+            findings.append(Finding(check, "warning", found, hint))
+    return findings or [Finding(check, "ok", f'"{role}" allows all requests')]
 
 
 def _lags(best: ClusterView) -> list[Finding]:

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from coterie.api.access import BUILT_IN_ROLES
 from coterie.cli.admin.serve import add_settings, config_option
 from coterie.cli.support import exits
 from coterie.cli.support.options import (
     EndpointList,
+    blocking_client,
     exit_with,
     format_option,
     timeout_option,
@@ -32,6 +34,7 @@ from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.config import settings
 from coterie.config.loading import load
 from coterie.config.values import Address
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.cli.admin.checks import Finding
@@ -158,8 +161,25 @@ async def examine(
         findings += await asyncio.gather(*(probe(config, peer, address) for peer, address in peers))
     if states or failures:
         findings += checks.cluster_health(states, failures, config)
+    if states and config is not None and config.access and set(config.fronts) - {"postgres"}:
+        findings += _front_role(config, states, timeout_ms)
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings
+
+
+def _front_role(config: settings.Config, urls: Iterable[str], timeout_ms: int) -> list[Finding]:
+    """Read `front_role` from the cluster, and check its rights."""
+    from coterie.cli.admin import checks
+
+    role = config.front_role
+    try:
+        page = blocking_client(list(urls), timeout_ms).call(
+            operations.list_roles(prefix=role, limit=1)
+        )
+    except CoterieError as error:
+        return [checks.Finding("front role", "warning", f"cannot read the role: {error.detail}")]
+    roles = BUILT_IN_ROLES | {each["role"]: each["rights"] for each in page.body["roles"]}
+    return checks.front_rights(config, roles.get(role))
 
 
 def _own_url(config: settings.Config) -> str:
