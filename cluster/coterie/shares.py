@@ -25,6 +25,8 @@ V = TypeVar("V")
 
 EVERYBODY: Final = ""
 ROOT: Final = "root"
+"""The principal and the id of the root token."""
+
 STRANGERS: Final = "\0"
 """The owners of clients without a token begin with this character, which no name contains."""
 

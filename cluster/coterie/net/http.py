@@ -23,7 +23,8 @@ from aiohttp import StreamReader, web
 
 from coterie.net.limits import UNCOUNTED_BYTES, Limits
 from coterie.net.listener import Listener
-from coterie.net.tls import lacks_certificate, names_in
+from coterie.net.senders import Networks, address_text, client_address
+from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
 from coterie.shares import EVERYBODY, Pool, Turns
 
 SERVER: Final = "Coterie"
@@ -136,6 +137,7 @@ class HttpSettings:
             connection; in most cases it has disconnected.
         write_timeout_s: time limit for the client to read a response.
         allows_any_target: percent-encode bytes of a target that are not ASCII, instead of refusing them.
+        trusted_proxies: their header fields name the address of the client.
     """
 
     body_timeout_s: float
@@ -145,6 +147,7 @@ class HttpSettings:
     head_bytes_max: int = 16 * 1024
     fields_max: int = 128
     allows_any_target: bool = False
+    trusted_proxies: Networks = ()
 
 
 class HttpServer:
@@ -265,7 +268,8 @@ class Connection(web.RequestHandler):
     """A client connection.
 
     Attributes:
-        peer: address and port of the client.
+        peer: address and port of the other end.
+        client: the same, or behind a trusted proxy, the address of the client of the latest request.
         names: those in the certificate of the client, if it has one.
         owner: whose shares it uses; see `coterie.shares`.
         first_owner: its owner before the client has sent a token.
@@ -291,9 +295,9 @@ class Connection(web.RequestHandler):
             tcp_keepalive=False,
             lingering_time=0,
         )
-        self.peer = ""
         self.owner = self.first_owner = EVERYBODY
         self.head_bytes = 0
+        self.peer = self.client = ""
         self.names: tuple[str, ...] = ()
         self.on_lost: Callable[[], None] | None = None
         self.is_slow = False
@@ -317,6 +321,7 @@ class Connection(web.RequestHandler):
         self._new_protocol: Upgraded | None = None
         self._write_timer: asyncio.TimerHandle | None = None
         self._end_timer: asyncio.TimerHandle | None = None
+        self._certificate_timer: asyncio.TimerHandle | None = None
         # From a complete head until its response is sent.
         self._is_busy = False
         self._is_waiting = False
@@ -335,9 +340,11 @@ class Connection(web.RequestHandler):
         """Register the connection."""
         super().connection_made(transport)
         name = transport.get_extra_info("peername")
-        if isinstance(name, tuple):
-            self.peer = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
+        self.peer = self.client = address_text(name)
         self.names = names_in(transport)
+        if self.ssl_context is not None:
+            abort = cast(asyncio.Transport, transport).abort
+            self._certificate_timer = call_at_expiry(transport, abort)
         limits = self._server.limits
         self.owner = self.first_owner = limits.owner_at(name)
         if limits.has_principals:
@@ -399,7 +406,7 @@ class Connection(web.RequestHandler):
         self._server.limits.closed(self)
         self._server.limits.unsent.update(self, 0)
         self._server.cancel_turn(self)
-        for timer in (self._write_timer, self._end_timer):
+        for timer in (self._write_timer, self._end_timer, self._certificate_timer):
             if timer is not None:
                 timer.cancel()
         on_lost, self.on_lost = self.on_lost, None
@@ -423,6 +430,8 @@ class Connection(web.RequestHandler):
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         """Return the response of the handler."""
         handler, head = self._server.handler, head_of(request)
+        if trusted := self._server.settings.trusted_proxies:
+            self.client = client_address(self.peer, head.fields, trusted)
         try:
             if self._is_ending:
                 return self._disconnect()

@@ -14,8 +14,9 @@ from coterie.net.http import Connection
 from coterie.node.pending import Reply
 from coterie.shares import EVERYBODY, Turns
 
-_DEFERRED_S: Final = 0.005
-"""Time for the steps of one `TimeShare` in each iteration of the event loop."""
+_DEFERRED_S: Final = 0.002
+"""Time for the steps of one `TimeShare` in each iteration of the event loop. A write needs about ten
+iterations, so this decides how much a flood delays it."""
 
 _SLOW_S: Final = 0.02
 """Duration of a slow step."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coterie.api.access import (
+    FRONTS_PRINCIPAL,
     JOB_BYTES,
     OPERATIONS,
     SHARES_SHOWN_MAX,
@@ -22,6 +23,7 @@ from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
 from coterie.gateway.operations.route import Lane, ReadContext
 from coterie.gateway.operations.views import page_of
+from coterie.shares import ROOT
 
 # The routes.
 
@@ -69,6 +71,15 @@ def _set_role(request: ParsedRequest) -> SetRole:
 def _set_token(request: ParsedRequest) -> Command:
     for at, role in enumerate(request.body.roles):
         check_name(role, f"roles[{at}]")
+    principal = request.body.principal
+    if principal in {ROOT, FRONTS_PRINCIPAL} or ":" in principal:
+        # The token would own the sessions of that principal, and have its name in the audit log.
+        raise bad_request(
+            "principal",
+            f'"{principal}" is reserved; use a name without a colon, and not {ROOT} or {FRONTS_PRINCIPAL}',
+        )
+    if request.path["id"] == ROOT:
+        raise bad_request("id", f'"{ROOT}" is reserved for the root token; use another id')
     return _token_of(request)
 
 
