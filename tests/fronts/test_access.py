@@ -21,7 +21,7 @@ from coterie.api.access import DeleteToken, SetRole, SetToken
 from coterie.api.batch import SINGLE_COMMANDS, Batch
 from coterie.api.jobs import PutJob
 from coterie.config.loading import load
-from coterie.errors import Refused
+from coterie.errors import MemoryFull, Refused
 from coterie.fronts import registry
 from coterie.fronts.shared.front import Front
 from coterie.fronts.shared.node_client import NodeClient
@@ -200,6 +200,13 @@ async def test_commands_count_for_the_principal_of_the_front(
         with pytest.raises(Refused):
             await NodeClient(node, guard=guard).execute(PutJob("t", b""))
     assert principals == ["", "fronts", "ann"]
+
+
+async def test_a_full_cluster_is_reported_at_once() -> None:
+    node = LocalNode()
+    node.refuse_with = MemoryFull("full")
+    with pytest.raises(MemoryFull):
+        await NodeClient(node, timeout_s=3_600).execute(PutJob("t", b""))
 
 
 async def test_session_lock_over_http_reports_a_missing_right() -> None:

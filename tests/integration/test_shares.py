@@ -90,16 +90,18 @@ class Arena:
             self.leader = await self.cluster.leader()
             is_over = asyncio.Event()
             cycles_s: list[float] = []
+            renewals_s: list[float] = []
             url = self.cluster.members[self.leader].url
             async with Client(url, token=VICTIM) as client:
                 holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
                 await is_held.wait()
                 cycles = (self._cycle(name, is_over, cycles_s) for name in NAMES)
-                victim = asyncio.gather(holding, *cycles, return_exceptions=True)
+                renewing = _renew(client, is_over, renewals_s)
+                victim = asyncio.gather(holding, renewing, *cycles, return_exceptions=True)
                 statuses.update(await self.run(seconds, floods))
                 is_over.set()
                 failures = [*filter(None, await victim)]
-            seen = f"{len(cycles_s)} cycles, the longest {max(cycles_s, default=0):.2f} s"
+            seen = f"cycles {_summary(cycles_s)}, keepalives {_summary(renewals_s)}"
             print(f"{floods[0].call[:60]}: {dict(statuses)}; victim: {seen}; failures: {failures}")
             return not failures
 
@@ -136,8 +138,7 @@ class Arena:
             await must("GET /v1/watch?path=/locks/zz-")
             await must(f"DELETE /v1/sessions/{session}")
             cycles_s.append(time.monotonic() - began)
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(is_over.wait(), 0.2)
+            await _pause(is_over)
 
 
 async def _hold(client: Client, is_held: asyncio.Event, is_over: asyncio.Event) -> None:
@@ -148,6 +149,26 @@ async def _hold(client: Client, is_held: asyncio.Event, is_over: asyncio.Event) 
             await is_over.wait()
     finally:
         is_held.set()
+
+
+async def _renew(client: Client, is_over: asyncio.Event, seconds: list[float]) -> None:
+    """Measure keepalives on an open channel."""
+    async with client.session(ttl=60) as session:
+        while not is_over.is_set():
+            began = time.monotonic()
+            await client.keepalive(session.id)
+            seconds.append(time.monotonic() - began)
+            await _pause(is_over)
+
+
+async def _pause(is_over: asyncio.Event) -> None:
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(is_over.wait(), 0.2)
+
+
+def _summary(seconds: list[float]) -> str:
+    ordered = sorted(seconds) or [0.0]
+    return f"{len(seconds)}, median {ordered[len(ordered) // 2]:.3f} s, longest {ordered[-1]:.3f} s"
 
 
 def _peak_bytes(pid: int) -> int:

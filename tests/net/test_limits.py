@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from coterie.net.limits import Limits
+from coterie.net.limits import Buffers, Limits
+from coterie.shares import stranger
 
 
 class FakeConnection:
@@ -94,3 +95,58 @@ def test_idle_connections_are_closed() -> None:
     assert (busy.is_closed, idle.is_closed, back.is_closed) == (False, True, True)
     assert len(connections) == 1
     assert connections.evicted == 0
+
+
+A, B = stranger("10.0.0.1"), stranger("10.0.0.2")
+
+
+def connect(connections: Limits, owner: str, principal: str = "") -> FakeConnection:
+    """Open a connection with a request in progress."""
+    connection = FakeConnection()
+    assert connections.opened(connection, owner)
+    connections.begin(connection)
+    assert not principal or connections.identify(connection, principal)
+    return connection
+
+
+def test_strangers_are_closed_before_an_idle_client_with_a_token() -> None:
+    """Also if their requests are in progress. The address with more connections loses its oldest one."""
+    connections = Limits(limit=10, head_timeout_s=5.0, clock=lambda: 0.0, has_principals=True)
+    idle, other = connect(connections, A, "ann"), connect(connections, B)
+    connections.end(idle)
+    flood = [connect(connections, A) for _ in range(20)]
+    assert [one.is_closed for one in (idle, other, *flood)] == [False] * 2 + [True] * 12 + [
+        False
+    ] * 8
+
+
+def test_new_connections_have_a_second_to_send_a_token() -> None:
+    now = [0.0]
+    connections = Limits(limit=64, head_timeout_s=5.0, clock=lambda: now[0], has_principals=True)
+    burst = [connect(connections, A) for _ in range(30)]
+    assert all(connections.identify(connection, "ann") for connection in burst[:20])
+    now[0] = 1.0
+    connections.sweep()
+    assert [one.is_closed for one in burst] == [False] * 20 + [True] * 6 + [False] * 4
+
+
+def test_a_principal_has_a_share_of_the_connections() -> None:
+    connections = Limits(limit=8, head_timeout_s=5.0, clock=lambda: 0.0, has_principals=True)
+    own = [connect(connections, A, "ann") for _ in range(4)]
+    late = connect(connections, A)
+    assert [connections.identify(late, name) for name in ("ann", "bob")] == [False, True]
+    for connection in (*own, late):
+        connections.closed(connection)
+    assert connections.pool.used == connections.strangers.used == {}
+
+
+def test_slow_clients_lose_only_their_own_connections() -> None:
+    buffers, ann = Buffers(1_000), FakeConnection()
+    buffers.update(ann, 100, A)
+    buffers.move(ann, "ann")
+    for owners in (["bob"] * 20, [A] * 20, [stranger(f"10.0.1.{at}") for at in range(20)]):
+        flood = [FakeConnection() for _ in owners]
+        for connection, owner in zip(flood, owners, strict=True):
+            buffers.update(connection, 100, owner)
+        assert (ann.is_closed, flood[0].is_closed, flood[-1].is_closed) == (False, True, False)
+        assert buffers.pool.total <= 1_000

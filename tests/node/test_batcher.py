@@ -210,3 +210,30 @@ def test_large_requests_do_not_fill_the_queue_of_others() -> None:
     assert [batcher.add(A, 1, one) for one in large] == [True, False]
     assert batcher.add(A, 1, ForwardedRequest(3, commands.encode(AcquireLock("s", "a"))))
     assert batcher.add(A, 1, request(4))
+
+
+def of(principal: str, seq: int, work: int = 1) -> ForwardedRequest:
+    return ForwardedRequest(seq, b"body", work=work, principal=principal)
+
+
+def test_a_principal_does_not_wait_behind_the_requests_of_another() -> None:
+    batcher = Batcher(entry_work_max=10)
+    for seq in range(1, 101):
+        batcher.add(A, 1, of("flood", seq))
+    batcher.add(B, 1, of("ann", 1))
+    assert numbers(sealed(batcher)[0]) == [("a", [1, 2, 3, 4, 5]), ("b", [1])]
+    assert numbers(sealed(batcher)[0]) == [("a", [*range(6, 16)])]
+
+
+def test_principals_take_turns_with_requests_that_fill_an_entry() -> None:
+    batcher = Batcher()
+    for seq, principal in enumerate("aaabbc", 1):
+        batcher.add(A, 1, of(principal, seq, work=1_000))
+    assert [numbers(sealed(batcher)[0])[0][1] for _ in range(6)] == [[1], [4], [6], [2], [5], [3]]
+
+
+@pytest.mark.parametrize("limit", [{"requests_max": 16}, {"bytes_max": 16 * 52}])
+def test_a_principal_has_a_share_of_a_queue(limit: dict[str, int]) -> None:
+    batcher = Batcher(**limit)
+    accepted = [sum(batcher.add(A, 1, of(name, seq)) for seq in range(20)) for name in "abc"]
+    assert accepted == [8, 4, 2]

@@ -296,14 +296,14 @@ def _pools(context: Context) -> dict[str, Pool]:
 
 def _connection_limits(settings: GatewaySettings, clock: Callable[[], float]) -> Limits:
     """Return the limits of the connections. They depend on the number of files that may be open."""
-    is_on, wanted = settings.principals.is_on, settings.connections_max
+    is_on = settings.principals.is_on
+    wanted = settings.fitted(settings.connections_max, _CONNECTION_BYTES, 4)
     # A port gets at most half of the descriptors, so the shares must be of that half.
     allowed = descriptors.clients_max() / (2 if is_on else 1)
-    limit = settings.fitted(int(min(wanted, allowed)), _CONNECTION_BYTES, 4)
     if allowed < wanted:
         _log.warning("fewer connections than configured", wanted=wanted, allowed=int(allowed))
     return Limits(
-        limit=limit,
+        limit=int(min(wanted, allowed)),
         head_timeout_s=settings.head_timeout_ms / 1000,
         idle_timeout_s=settings.idle_timeout_ms / 1000,
         clock=clock,

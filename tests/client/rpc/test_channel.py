@@ -15,7 +15,7 @@ from coterie.client.leases import lease
 from coterie.client.rpc import channel, retry
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
-from coterie.errors import ConnectionLost, LockLost, Refused
+from coterie.errors import ConnectionLost, LockLost, Refused, Timeout
 from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.server import Gateway, GatewaySettings
@@ -168,6 +168,23 @@ async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
     waiting.cancel()
     await until(lambda: not node.machine.core.parked)
     assert ((await client.lock("orders").show()).waiters, proxy.opened) == ([], 1)
+
+
+async def test_a_slow_channel_is_used_again_when_its_node_responds(
+    node: LocalNode, proxy: Proxy, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that is flooded with connections may not accept another one in time."""
+    monkeypatch.setattr(channel, "CONFIRMATION_S", 3_600)
+    session = (await client.open_session(ttl_ms=HOUR_MS)).session
+    [first] = client._connection._transport()._channels[f"http://{proxy.endpoint}"]
+    received_at, node.is_silent, proxy.is_silent = first.received_at, True, True
+    with pytest.raises(Timeout):
+        await client.keepalive(session, policy=Policy(attempt_ms=50, attempts_max=1))
+    node.is_silent = False
+    await until(lambda: first.received_at > received_at or first.closed.done())
+    assert not first.closed.done()
+    await client.keepalive(session)
+    assert proxy.opened == 1
 
 
 async def test_a_sent_request_without_a_key_is_not_repeated(proxy: Proxy, client: Client) -> None:

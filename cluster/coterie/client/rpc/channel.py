@@ -107,7 +107,7 @@ class Channel(asyncio.Protocol):
         self._last_id = 0
         self._used_at = loop.time()
         self._confirm_by = math.inf
-        self._is_open = self._is_retired = self._is_closed = False
+        self._is_open = self._is_suspect = self._is_retired = self._is_closed = False
         self._timer = loop.call_later(open_s, self._time_out)
         self.closed: asyncio.Future[None] = loop.create_future()
         # Not with the loop's task factory: an eager task could fail before the first request is added.
@@ -124,7 +124,7 @@ class Channel(asyncio.Protocol):
             self.retire()
         elif not self._exchanges and now > self._used_at + IDLE_S:
             self.retire()
-        return not self._is_retired and len(self._exchanges) < OPERATIONS_MAX
+        return not (self._is_retired or self._is_suspect) and len(self._exchanges) < OPERATIONS_MAX
 
     def send(self, exchange: Exchange, request: Request) -> bool:
         """Send a request soon; return False if it is too large."""
@@ -158,12 +158,14 @@ class Channel(asyncio.Protocol):
         return was_sent
 
     def suspect(self, since: float) -> None:
-        """Retire if the node has sent nothing since this time: the connection may be dead.
+        """Accept no requests if the node has sent nothing since this time: the connection may be dead.
 
-        A new channel may only be waiting for an election. It stays if it confirms its cancellations.
+        It is used again if the node responds after all, because a busy node is slow to accept new
+        connections. A new channel may only be waiting for an election, and is not affected.
         """
         if 0 < self.received_at <= since:
-            self.retire()
+            self._is_suspect = True
+            self._confirm_by = min(self._confirm_by, self._loop.time() + CONFIRMATION_S)
 
     def retire(self) -> None:
         """Accept no further requests, and close after the last response."""
@@ -307,7 +309,7 @@ class Channel(asyncio.Protocol):
 
     def _receive(self, items: list[_Item]) -> None:
         self.received_at = self._used_at = self._loop.time()
-        self._confirm_by = math.inf
+        self._confirm_by, self._is_suspect = math.inf, False
         pushes: list[Push] = []
         for item in items:
             if item.status == "draining":

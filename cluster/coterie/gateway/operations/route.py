@@ -40,7 +40,7 @@ class Lane(IntEnum):
     @property
     def contents(self) -> str:
         """Its requests, for messages."""
-        return f"{self.name.lower()} requests in progress"
+        return ("requests in progress", "waiting requests", "keepalives and releases")[self]
 
 
 @dataclass(frozen=True, kw_only=True)
