@@ -61,6 +61,7 @@ class HttpHandler:
             # have made, but always with an Origin; those are refused.
             content_type = None
         is_cbor = wants_cbor(head.field(b"accept"), content_type)
+        refused = self._identify(head, connection) if context.principals.is_on else None
         try:
             if head.path == channel.PATH:
                 return await self._channels.serve(request, head, connection)
@@ -71,13 +72,12 @@ class HttpHandler:
                 await connection.read_body(request, BODY_BYTES_MAX)  # To keep the connection open.
             context.unrouted_metrics.done(problem.status, 0.0)
             return _encode(context, problem.response(is_cbor), context.node.applied_index, is_cbor)
-        if context.principals.is_on and not route.is_open:
-            try:
-                await self._identify(head, connection)
-            except Problem as problem:
-                exchange = HttpExchange(context, connection, route, head, is_cbor, request)
-                exchange.refuse(problem)
-                return await exchange.response
+        if isinstance(refused, NotYetKnown) and not route.is_open:
+            refused = await self._catch_up(connection.owner) or self._identify(head, connection)
+        if refused is not None and not route.is_open:
+            exchange = HttpExchange(context, connection, route, head, is_cbor, request)
+            exchange.refuse(refused)
+            return await exchange.response
         body = await connection.read_body(request, route.body_bytes_max)
         kind = TracedExchange if b"coterie-trace" in head.fields else HttpExchange
         exchange = kind(context, connection, route, head, is_cbor, request)
@@ -91,34 +91,35 @@ class HttpHandler:
             start()
         return await exchange.response
 
-    async def _identify(self, head: RequestHead, connection: Connection) -> None:
+    def _identify(self, head: RequestHead, connection: Connection) -> Problem | None:
         """Count the connection for the principal of a request, before its body is read.
 
-        Raises:
-            Problem: the request has no valid token, or the principal has too many connections.
+        Returns:
+            the refusal if there is no valid token, or the principal has too many connections.
         """
         context = self._context
         try:
-            principal = context.principal_of(head, connection)
+            context.assign(connection, context.principal_of(head, connection).name)
         except Problem as problem:
+            # A proxy sends the requests of different clients on one connection.
             context.assign(connection, connection.first_owner)
-            if not isinstance(problem, NotYetKnown):
-                raise
-            await self._catch_up(connection.owner)
-            principal = context.principal_of(head, connection)
-        context.assign(connection, principal.name)
+            return problem.with_traceback(None)
+        return None
 
-    async def _catch_up(self, stranger: str) -> None:
+    async def _catch_up(self, stranger: str) -> Problem | None:
         """Wait until this node has applied all earlier writes; one may have created a token."""
         context = self._context
         pool = context.admission.lanes[Lane.ORDINARY]
         if not pool.take(stranger):
-            raise refusal(pool, stranger, Lane.ORDINARY.contents)
+            return refusal(pool, stranger, Lane.ORDINARY.contents)
         try:
             read = partial(context.node.read, timeout_ms=context.request_timeout_ms)
             await wait_for_reply(read, context.loop)
+        except Problem as problem:
+            return problem.with_traceback(None)
         finally:
             pool.add(stranger, -1)
+        return None
 
     def refuse(self, error: HttpError) -> web.Response:
         """Return the response to a refused request."""

@@ -41,14 +41,7 @@ class ChannelHandler:
         Raises:
             Problem: the handshake is refused.
         """
-        context, headers = self._context, self._accept(request, head)
-        if context.principals.is_on:
-            try:
-                principal = context.principal_of(head, connection)
-            except Problem:
-                pass  # An operation may have a token of its own.
-            else:
-                context.assign(connection, principal.name)
+        headers = self._accept(request, head)
         response = web.StreamResponse(status=101, headers=headers)
         channel = Channel(
             self._context,
