@@ -25,10 +25,10 @@ _SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
 
 FIELDS = {
     "admin access": {
-        "SetRole": "role rights",
+        "SetRole": "role rights rate",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
-        "DeleteToken": "id",
+        "DeleteToken": "id revoke_sessions",
         "SetQuota": "objects limit",
         "DeleteQuota": "objects",
     },
@@ -39,6 +39,7 @@ FIELDS = {
         "CloseSession": "$session",
         "RevokeSession": "$session reason force wait_ms",
     },
+    "admin sessions": {"RevokeSessions": "principal reason force"},
     "use locks": {
         "AcquireLock": "$session @name shared priority wait_ms note",
         "ReleaseLock": "$session @name token",
