@@ -291,14 +291,14 @@ A refusal with another code, of a newer node, is raised as `Refused`.
 from __future__ import annotations
 from typing import Any
 from coterie.errors import (
-    ConnectionLost, CoterieError, DiskFull, Internal, KnownRefusal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, RateLimited, ShareExceeded, ShuttingDown,
+    ConnectionLost, CoterieError, DiskFull, Internal, KnownRefusal, MemoryFull, MemoryShareExceeded, NoLeader, NotReady, NotSupported, Overloaded, RateLimited, ShareExceeded, ShuttingDown,
     Timeout, WrongCluster,
 )
 
 FAILURES: dict[str, type[CoterieError]] = {
     kind.code: kind
     for kind in (
-        ConnectionLost, DiskFull, Internal, MemoryFull, NoLeader, NotReady, NotSupported, Overloaded, RateLimited, ShareExceeded, ShuttingDown, Timeout, WrongCluster
+        ConnectionLost, DiskFull, Internal, MemoryFull, MemoryShareExceeded, NoLeader, NotReady, NotSupported, Overloaded, RateLimited, ShareExceeded, ShuttingDown, Timeout, WrongCluster
     )
 }
 

@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -157,7 +158,7 @@ class App:
         memory_max = config.memory_max or available_bytes() // 2
         peer_tls = self._certificates.get("tls_cert")
         self._driver = Driver(
-            _settings(config),
+            replace(_settings(config), memory_max=memory_max),
             identity=identity,
             disk=disk,
             dumper=ForkDumper,

@@ -9,6 +9,7 @@ Every error states whether the operation certainly did not happen.
     │   │   ├── ShareExceeded   this principal has its share of something; others are not affected
     │   │   └── RateLimited     this principal sends more requests than its roles allow
     │   ├── MemoryFull          the memory of a node is nearly full; delete something
+    │   │   └── MemoryShareExceeded  this principal has its share of it; others are not affected
     │   ├── DiskFull            the disk of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
     │   ├── WrongCluster        the endpoints belong to different clusters, or to a restored one
@@ -99,6 +100,12 @@ class MemoryFull(Definite):
     """The memory of a node is nearly full, so the cluster accepts no new data."""
 
     code = "memory_full"
+
+
+class MemoryShareExceeded(MemoryFull):
+    """This principal uses as much memory as remains for all others; delete some of its objects."""
+
+    code = "memory_share_exceeded"
 
 
 class DiskFull(Definite):

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from coterie.api.sessions import RevokeSessions
 from coterie.api.barriers import LeaveBarrier, RevokeMember
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
@@ -51,6 +52,8 @@ from tests.machine.walk import Walk as LockWalk
 NOT_ALONE = (OpenSession, Abandon, Batch)
 """Commands that the walk generates itself, and commands that a batch cannot contain."""
 
+PRINCIPALS = ("", "ann", "ann", "bob", "root")
+
 REVOKES = {
     one.kind: one for one in (RevokeLock, RevokeUnits, RevokeClaim, RevokeMember, RevokeTasks)
 }
@@ -66,6 +69,7 @@ class AllWalk:
         self.boot = 1
         self.seq = 0
         self.drawn = 1
+        self.memory_pool = 0
         self.sessions: list[str] = []
         self.keyed: list[LogRequest] = []
         self.parked: list[int] = []
@@ -108,7 +112,7 @@ class AllWalk:
         """Return an entry with these requests."""
         ack = max(1, min([self.seq - 30, *self.parked])) if self.seq > 30 else 1
         groups = (Group(Origin("n1", self.boot), ack, tuple(requests)),) if requests else ()
-        return LogEntry(self.now_ms, self.wall_ms, groups)
+        return LogEntry(self.now_ms, self.wall_ms, groups, self.memory_pool)
 
     def request(self, machine: Machine, command: Command | None = None) -> LogRequest:
         """Return a new request, which is sometimes a retry with the same key."""
@@ -118,13 +122,14 @@ class AllWalk:
             first = rng.choice(self.keyed)
             return msgspec.structs.replace(first, seq=self.seq, applied=rng.choice((0, LATE)))
         command = command or self.any_command(machine)
+        principal = rng.choice(PRINCIPALS)
         if rng.random() < 0.15:
             number = rng.getrandbits(40)
             key = f"key-{number:x} {'abc'[number % 3]}"
-            request = LogRequest(self.seq, command, key, b"print")
+            request = LogRequest(self.seq, command, key, b"print", principal=principal)
             self.keyed = [*self.keyed[-5:], request]
             return request
-        return LogRequest(self.seq, command)
+        return LogRequest(self.seq, command, principal=principal)
 
     def any_command(self, machine: Machine) -> Command:
         """Return a random command, as decoded from the log."""
@@ -133,8 +138,7 @@ class AllWalk:
         command: Command
         if draw < 0.06 or not self.sessions:
             sweep_ms = rng.choice((0, 0, 0, 100))
-            nonce = rng.choice(("s", "s-ann", "s-bob"))
-            command = OpenSession(nonce, rng.choice((60, 300, 800, 800)), sweep_ms=sweep_ms)
+            command = OpenSession("s", rng.choice((60, 300, 800, 800)), sweep_ms=sweep_ms)
         elif draw < 0.14:
             command = KeepAlive(rng.choice(self.sessions))
         elif draw < 0.16:
@@ -171,6 +175,8 @@ class AllWalk:
                 "task": ReleaseTasks(session.id, name, ((part or "-", token),)),
             }
             return releases.get(kind, CloseSession(session.id))
+        if rng.random() < 0.1:
+            return RevokeSessions(rng.choice(("ann", "bob")), "why", force)
         if not owned or rng.random() < 0.1:
             return RevokeSession(rng.choice(self.sessions), "why", force, wait_ms)
         (kind, name, _), token = rng.choice(owned)

@@ -14,6 +14,7 @@ from coterie.machine.machine import Machine
 NOT_REPLICATED = {
     # Of the current entry.
     "Core": {"level", "key", "answers", "events", "end_budget"},
+    "Accounts": {"pool"},
     "EntryBudget": {"_index", "count"},
     # Of this node.
     "Machine": {"history"},

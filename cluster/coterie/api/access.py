@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.schema.base import Command, NotFound, Outcome, QueueFull, Verb
+from coterie.api.schema.base import WORK_UNKNOWN, Command, NotFound, Outcome, QueueFull, Verb
 from coterie.api.schema.fields import Name, WallMs
 from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, read, write
 
@@ -109,12 +109,21 @@ class SetToken(Command, frozen=True, tag=172):
 
 
 class DeleteToken(Command, frozen=True, tag=173):
-    """Delete a token. Nodes refuse it as soon as they apply this."""
+    """Delete a token. Nodes refuse it as soon as they apply this.
+
+    Attributes:
+        revoke_sessions: also revoke all sessions of its principal, including those of its other tokens.
+    """
 
     since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     id: Name
+    revoke_sessions: bool = False
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN if self.revoke_sessions else 1
 
 
 class SetQuota(Command, frozen=True, tag=174):

@@ -53,6 +53,7 @@ class CreateFifo(Command, frozen=True, tag=50):
     `Create` describes the timeouts; 0 means none.
     """
 
+    adds: ClassVar[str] = "fifos"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("drops_tickets",)
@@ -92,6 +93,7 @@ class JoinFifo(Command, frozen=True, tag=52):
         wait_timeout_ms, accept_timeout_ms, done_timeout_ms: instead of those of the queue.
     """
 
+    adds: ClassVar[str] = "fifo tickets"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("lenient",)
 

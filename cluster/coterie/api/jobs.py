@@ -108,6 +108,7 @@ class PutJob(Command, frozen=True, tag=80):
         at_ms: the job is ready at this wall time, in ms since 1970, instead of after `delay_ms`.
     """
 
+    adds: ClassVar[str] = "jobs"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("by_due", "overdue_ms", "is_id", "counts_downtime")
 
@@ -140,6 +141,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
         hold_ms: how long the reservations last, instead of the TTR of each job, until touched.
     """
 
+    adds: ClassVar[str] = "reservations"
     internal: ClassVar[tuple[str, ...]] = ("hold_ms",)
     newer: ClassVar[Mapping[str, int]] = {"worker": 2}
 
@@ -166,6 +168,8 @@ class ReserveJob(Command, frozen=True, tag=82):
 
     It may be in a paused tube. With a session, the reservation ends when the session does.
     """
+
+    adds: ClassVar[str] = "reservations"
 
     job: JobId
     session: SessionId | None = None
@@ -275,6 +279,8 @@ class KeepTubes(Command, frozen=True, tag=93):
     A tube stays until it is dropped or the session ends. Tubes in both lists are kept. For clients of
     beanstalkd.
     """
+
+    adds: ClassVar[str] = "grants"
 
     session: SessionId
     keep: TubeList = ()

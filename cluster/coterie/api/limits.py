@@ -187,3 +187,18 @@ REPEATED_GRANTS_MAX = {2: 10_000}
 
 REVOKED_GRANTS_MAX = {2: 1_000}
 """Grants that one request can revoke, and that a refused renewal lists."""
+
+SESSIONS_EXAMINED_PER_STEP_MAX = {2: 2_000}
+"""Sessions that one step of a revocation of all sessions of a principal examines."""
+
+ALLOWANCE_PART = {2: 128}
+ALLOWANCE_BYTES_MIN = {2: 512 * 1024}
+"""A principal that has its share of the memory can still use this part of the pool for sessions, as much for
+reservations, and so on."""
+
+SHORT_ERROR_TYPE_LENGTH = {2: 40}
+"""Characters that are stored of an error while the principal of the job or task has its share."""
+
+KEYS_PART = {2: 4}
+KEYS_MEMORY_MIN = {2: 8 * 1024 * 1024}
+"""Idempotency-Keys use at most this part of the memory that principals share."""

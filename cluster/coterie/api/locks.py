@@ -58,6 +58,7 @@ def mode_of(shared: bool) -> Mode:
 class AcquireLock(Command, frozen=True, tag=5):
     """Acquire a lock, waiting at most `wait`."""
 
+    adds: ClassVar[str] = "locks"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 
@@ -99,6 +100,7 @@ class AcquireLocks(Command, frozen=True, tag=30):
     `locks`: (name, shared). A name that is repeated is acquired in its stronger mode.
     """
 
+    adds: ClassVar[str] = "locks"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
     session: SessionId
@@ -112,6 +114,10 @@ class AcquireLocks(Command, frozen=True, tag=30):
 
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)
+
+    @property
+    def added(self) -> int:
+        return len(self.locks)
 
 
 class WantedLock(Body, frozen=True):

@@ -70,6 +70,9 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
     "expectation_failed": ProblemType(417, "Unsupported expectation", False, True),
     "share_exceeded": ProblemType(429, "The client has used up its share", True, True, 1),
     "rate_limited": ProblemType(429, "The client sends too many requests", True, True, 1),
+    "memory_share_exceeded": ProblemType(
+        429, "The client has used up its share of the memory", True, True, 10
+    ),
     "head_too_large": ProblemType(431, "The request header is too large", False, True),
     "internal": ProblemType(500, "Internal error", True, False),
     "not_supported": ProblemType(

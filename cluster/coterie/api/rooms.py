@@ -51,6 +51,7 @@ class SetRoom(Command, frozen=True, tag=70):
     who joins right before an admission is active for one interval less than others.
     """
 
+    adds: ClassVar[str] = "rooms"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new")

@@ -61,6 +61,7 @@ class SetSemaphore(Command, frozen=True, tag=20):
     Sessions that hold units keep them, even if they exceed the new limit.
     """
 
+    adds: ClassVar[str] = "semaphores"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
 
@@ -82,6 +83,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     Each request is a separate grant, beside those that the session already has.
     """
 
+    adds: ClassVar[str] = "units"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 

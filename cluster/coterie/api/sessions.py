@@ -1,6 +1,6 @@
 """Sessions: they hold everything that a client acquires, and expire if they are not renewed.
 
-Commands and outcomes have the numbers 1 to 4, and one is among those of `revocations.py`.
+Commands and outcomes have the numbers 1 to 4, and some are among those of `revocations.py`.
 """
 
 from __future__ import annotations
@@ -16,13 +16,25 @@ from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, Revoke
 from coterie.api.schema.base import (
     OBJECT_MEMORY_MAX,
     SESSION_GONE,
+    WORK_UNKNOWN,
     Command,
     GrantId,
     Outcome,
     QueueFull,
+    Verb,
 )
 from coterie.api.schema.fields import Duration, LengthMs, Ms, Name, SessionId, Token, WaitMs
-from coterie.api.schema.operations import AFTER, ENTRIES, LIMIT, SEARCH, Body, Query, read, write
+from coterie.api.schema.operations import (
+    AFTER,
+    ENTRIES,
+    LIMIT,
+    PRINCIPAL,
+    SEARCH,
+    Body,
+    Query,
+    read,
+    write,
+)
 
 KEEPALIVES_MAX = 2_000
 """Sessions in one request to renew several."""
@@ -49,6 +61,7 @@ class OpenSession(Command, frozen=True, tag=1):
         meta: the client's JSON object, as text.
     """
 
+    adds: ClassVar[str] = "sessions"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     texts: ClassVar[tuple[str, ...]] = ("nonce", "name")
     internal: ClassVar[tuple[str, ...]] = ("sweep_ms", "ksuid")
@@ -127,6 +140,25 @@ class RevokeSession(Command, frozen=True, tag=185):
     wait_ms: WaitMs = 0
 
 
+class RevokeSessions(Command, frozen=True, tag=186):
+    """Revoke all sessions that a principal has now, without two holders of their grants.
+
+    They cannot be renewed any more, and end when their clients close them, or after their TTL. If there are
+    many, the last ones are revoked shortly after the response.
+    """
+
+    since: ClassVar[int] = 2
+    verb: ClassVar[Verb] = "admin"
+
+    principal: Annotated[Name, Meta(description="whose sessions are revoked")]
+    reason: Reason | None = None
+    force: Force = False
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN
+
+
 class SessionOpened(Outcome, frozen=True, tag=1):
     """The session expires after `expires_in_ms` unless it is renewed."""
 
@@ -188,6 +220,15 @@ class SessionClosed(Outcome, frozen=True, tag=4):
     session: str
 
 
+class SessionsRevoked(Outcome, frozen=True, tag=185):
+    """The principal had this number of sessions, which are revoked."""
+
+    since: ClassVar[int] = 2
+
+    principal: str
+    sessions: int
+
+
 class SessionHold(msgspec.Struct, frozen=True, omit_defaults=True):
     """An object that the session holds.
 
@@ -215,7 +256,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
     `revoked`: the grants that the session must release before it can be renewed; only the first ones if
-    there are more than a page has.
+    there are more than a page has. `principal`: that has opened it; absent if access control was off.
     """
 
     session: str
@@ -231,6 +272,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     more_holds: int = 0
     more_waits: int = 0
     revoked: tuple[RevokedGrant, ...] = ()
+    principal: str = ""
 
 
 class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -255,6 +297,7 @@ OPERATIONS = (
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
     write("POST /v1/sessions/{session}/keepalive", KeepAlive, SessionRenewed, Revoked),
     write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
+    write("POST /v1/sessions/revoke", RevokeSessions, SessionsRevoked),
     write("DELETE /v1/sessions/{session}", CloseSession, SessionClosed),
     read(
         "GET /v1/sessions/{session}",
@@ -266,7 +309,7 @@ OPERATIONS = (
     read(
         "GET /v1/sessions",
         SessionPage,
-        query=(IDS, SEARCH, ENTRIES, AFTER, LIMIT),
+        query=(IDS, PRINCIPAL, SEARCH, ENTRIES, AFTER, LIMIT),
         summary="List the live sessions, in order of opening.",
     ),
 )

@@ -116,6 +116,7 @@ class PutTasks(Command, frozen=True, tag=120):
         give_back: take tasks away from sessions that are over their share; None: as before.
     """
 
+    adds: ClassVar[str] = "tasks"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
 
     pool: Name
@@ -127,6 +128,10 @@ class PutTasks(Command, frozen=True, tag=120):
     @property
     def work(self) -> int:
         return len(self.tasks) + (WORK_UNKNOWN if self.replace else 0)
+
+    @property
+    def added(self) -> int:
+        return len(self.tasks)
 
 
 class RemoveTask(Command, frozen=True, tag=121):

@@ -68,6 +68,7 @@ class IssueTicket(Command, frozen=True, tag=40):
         is_text: the client sent the data as text; None: as another JSON value.
     """
 
+    adds: ClassVar[str] = "tickets"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("refresh",)
 
@@ -98,6 +99,8 @@ class ClaimTicket(Command, frozen=True, tag=42):
     By default, it is the free ticket that was issued first. A session that already has a ticket gets
     the same one again, unless it asks for `another`: then it waits, even for a `ticket` that it holds.
     """
+
+    adds: ClassVar[str] = "grants"
 
     session: SessionId
     name: Name
@@ -143,6 +146,7 @@ class RevokeClaim(Revoke, frozen=True, tag=182):
 class LockResource(Command, frozen=True, tag=44):
     """Lock a resource. If the session already holds the lock, it gets the same grant again."""
 
+    adds: ClassVar[str] = "grants"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
     session: SessionId

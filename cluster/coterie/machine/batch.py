@@ -40,17 +40,19 @@ class Batches:
 
     def execute(self, command: Batch, request_id: RequestId) -> Outcome:
         """Execute a batch."""
-        self._core.is_in_atomic_batch = command.atomic
+        core = self._core
+        core.is_in_atomic_batch = command.atomic
         try:
             return self._execute(command, request_id)
         finally:
-            self._core.is_in_atomic_batch = False
+            core.is_in_atomic_batch, core.limited = False, core.principal
 
     def _execute(self, command: Batch, request_id: RequestId) -> Outcome:
         if command.atomic:
             refusal = self._unfit(command) or self._refused(command) or self._beyond_quota(command)
             if refusal is not None:
                 return refusal
+            self._core.limited = ""
         outcomes = []
         for single in command.commands:
             outcome = self._handlers[type(single)](single, request_id)

@@ -23,7 +23,6 @@ from coterie.api.schema.base import (
     Command,
     KeyReused,
     Outcome,
-    QueueFull,
     Undecodable,
     Void,
     Withdrawn,
@@ -54,7 +53,7 @@ from coterie.machine.kernel.entry import (
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.machine.kernel.outcomes import OriginOutcomes
 from coterie.machine.kernel.primitive import Check, Handler, Primitive, Refresh, WallTimePrimitive
-from coterie.machine.kernel.sessions import Session, next_sweep, principal_of
+from coterie.machine.kernel.sessions import Session, next_sweep
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.primitives.access import Access
 from coterie.machine.primitives.barriers import Barriers
@@ -148,8 +147,8 @@ class Machine:
         self.jobs = Jobs(core)
         self.tasks = Tasks(core)
         self.barriers = Barriers(core)
-        self.access = Access(core)
         self.revocations = Revocations(core)
+        self.access = Access(core, self.revocations.revoke_sessions)
         self.primitives: tuple[Primitive, ...] = (
             self.locks,
             self.semaphores,
@@ -217,6 +216,7 @@ class Machine:
         core.events = []
         core.now_ms = max(core.now_ms, batch.now_ms)
         core.wall_ms = batch.wall_ms
+        core.accounts.pool = batch.memory_pool
         end_budget = math.inf if core.level < 2 else core.at_level(limits.EXPIRED_PER_ENTRY_MAX)
         core.end_budget = end_budget
         if core.sessions.ending:
@@ -227,10 +227,11 @@ class Machine:
         core.kept_positions.forget_old(core.now_ms)
         for group in batch.groups:
             self._apply_group(group)
+        core.principal = core.limited = ""
         if core.level < 2 <= self.level:
             core.receivers.unknown_until = core.tokens.last
         if core.events:
-            self.history.add(index, core.events)
+            self.history.add(index, core.events, batch.memory_pool)
         self.running_digest = digest.after_entry(
             self.running_digest,
             index,
@@ -394,22 +395,26 @@ class Machine:
         return self.core.queued(known) if type(known) is Parked else known
 
     def _first_answer(self, request_id: RequestId, request: LogRequest) -> Outcome | Parked:
-        command, key = request.command, request.key
+        core, command, key = self.core, request.command, request.key
         if command is None:
             return _UNDECODABLE
-        if key is not None and command.renews and self.core.level >= 2:
+        if key is not None and command.renews and core.level >= 2:
             key = None
-        self.core.key = key
+        core.key = key
+        core.principal = core.limited = principal = request.principal
         answer: Outcome | Parked | None = None
         if key is not None and (found := self.requests.find_key(key, request.applied)) is not None:
             fingerprint, answer = found
             if fingerprint != request.fingerprint:
                 return KeyReused(key)
-            if isinstance(answer, Outcome) and self.core.level >= 2:
-                age_ms = self.core.now_ms - self.requests.keys[key].settled_ms
+            if isinstance(answer, Outcome) and core.level >= 2:
+                age_ms = core.now_ms - self.requests.keys[key].settled_ms
                 answer = self._repeats.answer(command, request_id, answer, age_ms)
         if answer is None:
-            answer = self._handlers[type(command)](command, request_id)
+            if principal:
+                answer = core.accounts.refusal(principal, command, core.accounts.pool)
+            if answer is None:
+                answer = self._handlers[type(command)](command, request_id)
             if type(answer) is Parked:
                 answer.key, answer.fingerprint = key, request.fingerprint
                 self.requests.hold_key(answer)
@@ -418,9 +423,10 @@ class Machine:
                     key,
                     request.fingerprint,
                     answer,
-                    self.core.now_ms,
+                    core.now_ms,
                     self.index,
-                    level=self.core.level,
+                    level=core.level,
+                    pool=core.accounts.pool,
                 )
         if type(answer) is Parked:
             answer.requests[request_id] = None
@@ -431,14 +437,11 @@ class Machine:
         known = core.sessions.taken_over(command)
         if known is not None:
             return SessionOpened(known.id, known.ttl_ms, known.token)
-        if len(core.sessions) >= limits.SESSIONS_MAX:
-            return QueueFull("sessions", limits.SESSIONS_MAX)
-        if core.level >= 2 and (principal := principal_of(f"-{command.nonce}")):
-            # A client can open as many sessions as remain for others, so it can never open all.
-            free = limits.SESSIONS_MAX - len(core.sessions)
-            if core.sessions.number_of(principal) >= free:
-                return QueueFull("sessions of one client", free)
-        session = core.sessions.open(command, core.now_ms)
+        if refusal := core.too_many(
+            "sessions", "sessions", limits.SESSIONS_MAX, len(core.sessions), 1
+        ):
+            return refusal
+        session = core.sessions.open(command, core.now_ms, core.principal)
         core.expiries.arm(SESSION_ENDS, session.token, session)
         core.events.append(Event("opened", "session", session.id, session.id, session.token))
         return SessionOpened(session.id, session.ttl_ms, session.token)

@@ -25,10 +25,11 @@ from coterie.api.revocations import (
 )
 from coterie.api.schema.base import Command, Outcome, StaleToken
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
-from coterie.api.sessions import RevokeSession
+from coterie.api.sessions import RevokeSession, RevokeSessions, SessionsRevoked
 from coterie.api.tasks import FinishTasks, LeavePool, ReleaseTasks, RevokeTasks
 from coterie.api.tickets import ReleaseTicket, RevokeClaim, UnlockResource
 from coterie.machine.kernel.core import REVOCATION, Core
+from coterie.machine.kernel.deadlines import SESSIONS_REVOKED
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import (
     Grant,
@@ -39,7 +40,7 @@ from coterie.machine.kernel.primitive import (
     Table,
     WeightedRows,
 )
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.kernel.sessions import Revocation, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 
@@ -65,12 +66,44 @@ class RevokeWait(QueueEntry):
     holders: tuple[Holder, ...]
 
     @property
+    def data_bytes(self) -> int:
+        return 300 * len(self.holders)
+
+    @property
     def keeps_position(self) -> bool:
         return False
 
     @property
     def has_effect(self) -> bool:
         return True
+
+
+@dataclass(slots=True, eq=False)
+class SessionScan:
+    """A revocation of all sessions of a principal, which takes several steps.
+
+    Attributes:
+        after, last: it has yet to examine the sessions with tokens above `after`, up to `last`.
+        deadline_ms: of the next step.
+    """
+
+    principal: str
+    reason: str | None
+    force: bool
+    last: int
+    after: int = 0
+    deadline_ms: int = 0
+
+
+class _ScanRecord(Record):
+    since: ClassVar[int] = 2
+
+    principal: str
+    reason: str | None
+    force: bool
+    last: int
+    after: int
+    deadline_ms: int
 
 
 class _RevocationRecord(Record):
@@ -91,6 +124,7 @@ class _WaitRecord(Record):
     holders: tuple[Holder, ...]
 
 
+_SCAN = Layout(_ScanRecord, SessionScan)
 _REVOCATION = Layout(_RevocationRecord, Revocation, derived=("owned_key",))
 _WAIT = Layout(_WaitRecord, RevokeWait, derived=("name", "session", "parked"))
 
@@ -104,7 +138,10 @@ class Revocations(Primitive):
         self._core = core
         # By the session of each holder, and by arrival.
         self._waits: dict[str, dict[int, RevokeWait]] = {}
+        self._scans: dict[int, SessionScan] = {}
+        self.timers = {SESSIONS_REVOKED: self._scan}
         self.handlers = {
+            RevokeSessions: self.revoke_sessions,
             RevokeSession: self.revoke_session,
             **dict.fromkeys(
                 (RevokeLock, RevokeUnits, RevokeClaim, RevokeMember, RevokeTasks), self.revoke
@@ -113,6 +150,7 @@ class Revocations(Primitive):
         self.tables = (
             Table("revocations", _RevocationRecord, self._dump, self._load),
             Table("revocation waits", _WaitRecord, self._dump_waits, self._load_waits),
+            Table("revoked principals", _ScanRecord, self._dump_scans, self._load_scans),
         )
 
     def __len__(self) -> int:
@@ -153,16 +191,24 @@ class Revocations(Primitive):
         core, session = self._core, self._core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        grant = Grant(session, ("session", session.id, ""), session.token)
-        core.revoke(grant, command.reason)
-        if command.force:
-            core.end(session, "closed")
+        self._revoke_session(session, command.reason, force=command.force)
         return self.wait((Holder(session.id, session.token),), command.wait_ms)
+
+    def revoke_sessions(self, command: RevokeSessions, _: RequestId) -> Outcome:
+        """Begin to revoke the sessions that a principal has now."""
+        core, principal = self._core, command.principal
+        number = core.accounts.of(principal).numbers["sessions"]
+        if number:
+            # A token of its own orders its timer.
+            scan = SessionScan(principal, command.reason, command.force, core.tokens.next())
+            self._scans[scan.last] = scan
+            self._scan(scan)
+        return SessionsRevoked(principal, number)
 
     def wait(self, holders: tuple[Holder, ...], wait_ms: int) -> Outcome | Parked:
         """Return the status of revoked grants, or let the request wait until they have ended."""
         core, status = self._core, self._status(holders)
-        if status.ended or not wait_ms or core.is_full:
+        if status.ended or not wait_ms or core.refusal_to_wait():
             return status
         wait = RevokeWait(REVOCATION, None, core.next_arrival(), core.now_ms, holders)
         self._add(wait)
@@ -175,7 +221,7 @@ class Revocations(Primitive):
         if session is not None and (revoked := session.revoked):
             for token in _tokens_in(command, revoked):
                 if token in revoked and not self._is_in_use(session, revoked[token]):
-                    del revoked[token]
+                    session.remove_revocation(token)
             core.mark_dirty(REVOCATION, session.id)
         return outcome
 
@@ -216,6 +262,25 @@ class Revocations(Primitive):
 
     # Implementation.
 
+    def _revoke_session(self, session: Session, reason: str | None, *, force: bool) -> None:
+        self._core.revoke(Grant(session, ("session", session.id, ""), session.token), reason)
+        if force:
+            self._core.end(session, "closed")
+
+    def _scan(self, scan: SessionScan) -> None:
+        """Examine the next sessions, and continue in a later entry if there may be more."""
+        core = self._core
+        most = core.at_level(limits.SESSIONS_EXAMINED_PER_STEP_MAX)
+        sessions = list(islice(core.sessions.between(scan.after, scan.last), most))
+        for session in sessions:
+            if session.principal == scan.principal and not session.is_ending:
+                self._revoke_session(session, scan.reason, force=scan.force)
+        if len(sessions) < most:
+            del self._scans[scan.last]
+        else:
+            scan.after, scan.deadline_ms = sessions[-1].token, core.now_ms + 1
+            core.deadlines.arm(SESSIONS_REVOKED, scan.last, scan)
+
     def _add(self, wait: RevokeWait) -> None:
         for holder in wait.holders:
             self._waits.setdefault(holder.session, {})[wait.arrival] = wait
@@ -246,11 +311,19 @@ class Revocations(Primitive):
             restoring.token(grant.token)
             is_known = grant.kind == "session" or grant.kind in self._core.primitives
             must(is_known, "a revoked grant has an unknown kind")
-            if session.revoked is None:
-                session.revoked = {}
-            must(grant.token not in session.revoked, "a grant is revoked twice")
+            must(grant.token not in (session.revoked or ()), "a grant is revoked twice")
             owned_key = grant.kind, grant.name, record.owned
-            session.revoked[grant.token] = _REVOCATION.load(record, owned_key=owned_key)
+            session.add_revocation(_REVOCATION.load(record, owned_key=owned_key))
+
+    def _dump_scans(self) -> WeightedRows:
+        return ((1, _SCAN.dump(scan)) for scan in self._scans.values())
+
+    def _load_scans(self, records: Iterable[_ScanRecord], restoring: Restoring) -> None:
+        for record in in_order(records, "revoked principals", "last"):
+            restoring.token(record.last)
+            must(record.deadline_ms >= 0, "a revocation of sessions has no next step")
+            scan = self._scans[record.last] = _SCAN.load(record)
+            self._core.deadlines.arm(SESSIONS_REVOKED, scan.last, scan)
 
     def _dump_waits(self) -> WeightedRows:
         return ((len(wait.holders), _WAIT.dump(wait)) for wait in self.entries())

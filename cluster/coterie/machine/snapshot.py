@@ -17,7 +17,7 @@ the node, which could otherwise diverge from the others later.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
 from operator import itemgetter, or_
 from typing import Any, ClassVar, TypeVar
@@ -63,6 +63,8 @@ class Head(Record):
 
 
 class _SessionRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     token: int
     id: str
     ttl_ms: int
@@ -71,6 +73,7 @@ class _SessionRecord(Record):
     meta: bytes | None
     sweep_ms: int
     holds_revision: int
+    principal: str = ""
 
 
 class _EndingRecord(Record):
@@ -82,20 +85,26 @@ class _EndingRecord(Record):
 
 
 class _WaitRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     arrival: int
     order: int
     deadline_ms: int
     key: str | None
     fingerprint: bytes | None
+    principal: str = ""
 
 
 class _KeptPositionRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     owner: str
     kind: str
     name: str
     arrival: int
     since_ms: int
     until_ms: int
+    principal: str = ""
 
 
 class _WaitingRequestRecord(Record):
@@ -141,7 +150,15 @@ R = TypeVar("R", bound=Record)
 _SESSION = Layout(
     _SessionRecord,
     Session,
-    derived=("is_ending", "has_expired", "remains_until_ms", "owned", "entries", "revoked"),
+    derived=(
+        "is_ending",
+        "has_expired",
+        "remains_until_ms",
+        "owned",
+        "entries",
+        "revoked",
+        "accounts",
+    ),
 )
 _WAIT = Layout(_WaitRecord, Parked, derived=("entry", "requests"))
 _KEPT = Layout(_KeptPositionRecord, KeptPosition)
@@ -383,6 +400,7 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         entry.parked[record.order] = parked
         waits[record.order] = parked
         core.requests.hold_key(parked)
+        core.accounts.add(parked)
         core.deadlines.arm(WAIT_ENDS, parked.order, parked)
     core.parked = len(waits)
     must(

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from coterie.api.schema.base import Command
+from coterie.machine.kernel.accounts import MemoryUse
 from coterie.machine.machine import Machine
 from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
@@ -69,6 +70,12 @@ class NodeApi(Protocol):
         Raises:
             Overloaded, ShuttingDown, Refused: the command was not accepted, and certainly does not
                 happen.
+        """
+
+    def memory_use(self, *principals: str) -> dict[str, MemoryUse]:
+        """Return the bytes of the state that these principals use, and their current limits.
+
+        Without arguments, return those of all principals that use something.
         """
 
     def issue(self, command: Command, on_reply: OnReply = ..., /) -> None:

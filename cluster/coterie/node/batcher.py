@@ -123,9 +123,12 @@ class Batcher:
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
         return True
 
-    def seal(self, now_ms: int, wall_ms: int) -> tuple[bytes, int]:
+    def seal(self, now_ms: int, wall_ms: int, **entry: int) -> tuple[bytes, int]:
         """Create an entry from queued requests, up to its limits. A request that exceeds them is the only
         one of its queue.
+
+        Args:
+            entry: further arguments of `batch.encode`.
 
         Returns:
             the encoded batch and the number of its requests. If the queue is empty, the entry
@@ -159,7 +162,7 @@ class Batcher:
         for origin, group in groups.items():
             ack, delivered = self._acks.get(origin, (0, 0))
             encoded.append(EncodedGroup(origin, ack, group, delivered))
-        payload = batch.encode(now_ms, wall_ms, encoded)
+        payload = batch.encode(now_ms, wall_ms, encoded, **entry)
         if not len(self):
             self._forget_acks()
         return payload, count

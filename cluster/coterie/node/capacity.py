@@ -1,4 +1,4 @@
-"""Refuse new data before the memory or the disk of a voter is full."""
+"""Refuse new data before the memory or the disk of a voter is full, and size the memory that principals share."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coterie.api.schema.base import DATA_MEMORY_MAX, Command
-from coterie.errors import DiskFull, MemoryFull
+from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded
+from coterie.machine.machine import Machine
 from coterie.replication.engine import Engine
 from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import Storage
 
 logger = logging.getLogger(__name__)
+
+PROCESS_BYTES = 64 << 20
+"""Memory of a node without state and log, under load."""
 
 
 class Report(NamedTuple):
@@ -23,11 +27,13 @@ class Report(NamedTuple):
     Attributes:
         memory: used share of its memory limit.
         has_state: it had already received the state, so the numbers include it.
+        memory_max: its memory limit in bytes; 0 if unknown.
     """
 
     memory: float
     disk: Storage | None
     has_state: bool = True
+    memory_max: int = 0
 
 
 class _Use(NamedTuple):
@@ -45,20 +51,29 @@ class Capacity:
     """The fullest memory or disk of all voters. Learners do not count: the cluster works without them.
 
     Args:
-        log_bytes: disk space that the log needs until it is compacted.
+        snapshot_bytes, segment_bytes: the settings.
 
     Attributes:
         promotable: nodes that would not make the cluster refuse new data if they became voters.
+        pool: bytes that principals share; 0 if no voter reports a limit. See `machine/kernel/accounts.py`.
     """
 
-    def __init__(self, log_bytes: int) -> None:
-        self._log_bytes = log_bytes
+    def __init__(self, snapshot_bytes: int, segment_bytes: int) -> None:
+        # The log grows until the next snapshot, and only whole segments are removed from the disk.
+        self._log_bytes = snapshot_bytes + segment_bytes
+        self._reserved_bytes = snapshot_bytes + PROCESS_BYTES
+        self._pool_used = 0
+        self.pool = 0
         self._fullest = _NO_USE
         self.promotable: set[str] = set()
 
-    def check(self, command: Command) -> None:
-        """Raise MemoryFull or DiskFull if there is not enough space for a command."""
+    def check(self, command: Command, principal: str, machine: Machine) -> None:
+        """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
         if self._fullest.share <= command.memory_max:
+            if principal and (
+                refusal := machine.core.accounts.refusal(principal, command, self.pool)
+            ):
+                raise MemoryShareExceeded(refusal.detail())
             return
         share, node, resource = self._fullest
         hint = "delete jobs or other objects, or give it"
@@ -70,13 +85,22 @@ class Capacity:
         )
 
     def update(
-        self, reports: Mapping[str, Report], voters: Collection[str], state_bytes: int
+        self,
+        reports: Mapping[str, Report],
+        voters: Collection[str],
+        state_bytes: int,
+        pool_used: int,
     ) -> None:
         """Use the latest reports of the nodes.
 
         Args:
             state_bytes: maximum size of the state.
+            pool_used: bytes of the pool that are in use.
         """
+        # The reports of peers are older, and may not include the latest growth.
+        measured, self._pool_used = min(self._pool_used, pool_used), pool_used
+        known = (report for node, report in reports.items() if node in voters and report.memory_max)
+        self.pool = min((self._pool_of(report, measured) for report in known), default=0)
         uses = list(self._uses(reports, state_bytes))
         was_full = self._fullest.share > DATA_MEMORY_MAX
         self._fullest = max((use for use in uses if use.node in voters), default=_NO_USE)
@@ -92,8 +116,16 @@ class Capacity:
         elif was_full and not is_full:
             logger.warning("space available again: accepting new data")
 
+    def _pool_of(self, report: Report, used: int) -> int:
+        """Return how large the pool can be before a node refuses data, given what it used at its report."""
+        most = int(DATA_MEMORY_MAX * report.memory_max)
+        free = most - int(report.memory * report.memory_max)
+        # The process and the log can grow faster than they are measured.
+        planned = max(most - self._reserved_bytes, most // 4)
+        return max(min(planned, used + free), 1)
+
     def _uses(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Use]:
-        for node, (memory, disk, _) in reports.items():
+        for node, (memory, disk, _, _) in reports.items():
             yield _Use(memory, node, "memory")
             if disk is not None:
                 # The files shrink only with the next snapshot, but deletions must count immediately.

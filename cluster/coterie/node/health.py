@@ -9,7 +9,7 @@ from dataclasses import replace
 from coterie import errors
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
-from coterie.node.capacity import Capacity, Report
+from coterie.node.capacity import PROCESS_BYTES, Capacity, Report
 from coterie.node.clock import WallClock
 from coterie.node.digests import DIVERGED
 from coterie.node.founding import Founding
@@ -22,9 +22,6 @@ from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine
 from coterie.wire.frames import Status, Storage
-
-# Memory of a node without state and log, under load.
-_PROCESS_BYTES = 64 << 20
 
 # A node that lacks more entries is not ready.
 _LAG_MAX = 10_000
@@ -81,7 +78,7 @@ class Health:
         self._reported = (-math.inf, 0)
         self._current_at = -math.inf
 
-    def check(self, command: Command) -> None:
+    def check(self, command: Command, principal: str) -> None:
         """Raise ShuttingDown, NotReady, MemoryFull or DiskFull if this node must not accept a command."""
         if self.is_draining:
             raise shutting_down()
@@ -89,7 +86,7 @@ class Health:
             raise errors.NotReady(DIVERGED)
         if not self._replica.is_member:
             raise errors.NotReady(self._why_not_a_member(self._clock()))
-        self._capacity.check(command)
+        self._capacity.check(command, principal, self._replica.machine)
 
     def status(self) -> ClusterStatus:
         """Return the state of the cluster as known to this node.
@@ -175,12 +172,15 @@ class Health:
         """Measure memory and disk, and combine them with the reports of the peers."""
         engine, state_bytes = self._engine, self._replica.machine.bytes_max
         self._storage = self._measure_storage(engine)
-        self._memory = self._measure_memory(
-            state_bytes + engine.journal.size_bytes + _PROCESS_BYTES
-        )
+        self._memory = self._measure_memory(state_bytes + engine.journal.size_bytes + PROCESS_BYTES)
         reports = self._peers.reports(now, engine.members_index)
-        reports[self._settings.node] = Report(self._memory, self._storage)
-        self._capacity.update(reports, engine.members.voters if engine.members else (), state_bytes)
+        reports[self._settings.node] = Report(
+            self._memory, self._storage, True, self._settings.memory_max
+        )
+        voters = engine.members.voters if engine.members else ()
+        self._capacity.update(
+            reports, voters, state_bytes, self._replica.machine.core.accounts.pool_used
+        )
         if self._replica.cluster_clock.leads:
             self._note_commit(now, engine.applied_index)
 
@@ -216,6 +216,7 @@ class Health:
             expired_certificates=self.expired_certificates,
             acknowledged=self._admission.acknowledged(),
             not_connected_to=self._peers.not_connected,
+            memory_max=settings.memory_max,
         )
 
     def on_status(self, peer: str, status: Status, now: float) -> None:

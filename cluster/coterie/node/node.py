@@ -16,6 +16,7 @@ from typing import Any
 
 from coterie import errors
 from coterie.api.schema.base import Command
+from coterie.machine.kernel.accounts import MemoryUse
 from coterie.machine.machine import Machine
 from coterie.node.capacity import Capacity
 from coterie.node.clock import WallClock
@@ -138,8 +139,7 @@ class Node:
         )
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
-        # The log grows until the next snapshot, and only whole segments are removed.
-        capacity = Capacity(settings.engine.snapshot_bytes + settings.segment_bytes)
+        self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
         self._peers = peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
         self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
         self._reads = Reads(engine, send=send_message, request_ids=request_ids)
@@ -147,6 +147,7 @@ class Node:
             settings,
             engine=engine,
             replica=replica,
+            capacity=capacity,
             wall_clock=self.wall_clock,
             counters=counters,
             send=send_message,
@@ -265,10 +266,13 @@ class Node:
         waits_for_leader: bool = False,
         principal: str = "",
     ) -> int:
-        self.health.check(command)
+        self.health.check(command, principal)
         return self.requests.submit(
             command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
         )
+
+    def memory_use(self, *principals: str) -> dict[str, MemoryUse]:
+        return self.machine.core.accounts.uses(principals, self._capacity.pool)
 
     def issue(self, command: Command, on_reply: OnReply = ignore_reply) -> None:
         self.requests.issue(command, on_reply)

@@ -180,7 +180,10 @@ class Peers:
         """
         return {
             peer: Report(
-                status.memory / 1_000, status.storage, status.applied_index >= members_index
+                status.memory / 1_000,
+                status.storage,
+                status.applied_index >= members_index,
+                status.memory_max,
             )
             for peer, received in self._received.items()
             if (status := received.status) is not None

@@ -9,6 +9,7 @@ from coterie import errors
 from coterie.machine.kernel.entry import Origin
 from coterie.node import schedules
 from coterie.node.batcher import Batcher
+from coterie.node.capacity import Capacity
 from coterie.node.clock import WallClock
 from coterie.node.peers import Send
 from coterie.node.replica import Replica
@@ -36,6 +37,7 @@ class Proposer:
         *,
         engine: Engine,
         replica: Replica,
+        capacity: Capacity,
         wall_clock: WallClock,
         counters: Counters,
         send: Send,
@@ -48,6 +50,7 @@ class Proposer:
         self._engine = engine
         self._replica = replica
         self._cluster_clock = replica.cluster_clock
+        self._capacity = capacity
         self._wall_clock = wall_clock
         self._counters = counters
         self._send = send
@@ -105,7 +108,10 @@ class Proposer:
             return None
         self._sealed_at = self._round_at
         payload, count = self.batcher.seal(
-            self._cluster_clock.now_ms(self._round_at), self._wall_clock.now_ms()
+            self._cluster_clock.now_ms(self._round_at),
+            self._wall_clock.now_ms(),
+            level=self._replica.machine.level,
+            memory_pool=self._capacity.pool if self._settings.access else 0,
         )
         self._counters.entries_sealed += 1
         self._counters.commands_sealed += count

@@ -9,7 +9,15 @@ import math
 from collections.abc import Callable, Sequence
 
 from coterie import errors
-from coterie.api.schema.base import Abandon, Command, Outcome, Queued, Void, Withdrawn
+from coterie.api.schema.base import (
+    Abandon,
+    Command,
+    MemoryShareUsed,
+    Outcome,
+    Queued,
+    Void,
+    Withdrawn,
+)
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.undo import undo
 from coterie.node.batcher import Batcher
@@ -379,6 +387,9 @@ class Requests:
             if kind is Withdrawn and request.is_leaving:
                 # The withdrawal is applied, so the request was certainly never granted.
                 request.on_reply(RequestFailed(shutting_down()))
+            elif type(outcome) is MemoryShareUsed:
+                # The same error as before the log.
+                request.on_reply(RequestFailed(errors.MemoryShareExceeded(outcome.detail())))
             else:
                 request.on_reply(RequestAnswered(outcome, index))
 

@@ -23,7 +23,8 @@ class NodeSettings:
         replace_lost: replace a member that comes back with an empty data folder.
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
-        access: clients need access tokens; only for the status.
+        access: clients need access tokens, and their principals share the memory.
+        memory_max: the memory limit in bytes; 0 if there is none.
         forward_bytes_max: total size of requests that another leader has received and not answered.
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
         round_every: maximum time between two rounds, unless the node only waits for a heartbeat.
@@ -49,6 +50,7 @@ class NodeSettings:
     version: str = ""
     fronts: dict[str, str] = field(default_factory=dict)
     access: bool = False
+    memory_max: int = 0
     engine: EngineSettings = field(default_factory=EngineSettings)
     segment_bytes: int = 64 << 20
     pending_max: int = 20_000

@@ -15,6 +15,7 @@ from coterie.api.schema import levels
 from coterie.api.schema.base import Abandon, Command, Outcome, Queued
 from coterie.api.schema.levels import RaiseLevel
 from coterie.errors import CoterieError, NoLeader, Refused
+from coterie.machine.kernel.accounts import MemoryUse
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
@@ -62,6 +63,7 @@ class LocalNode:
         abandoned: handles passed to `abandon`.
         members: of the cluster; only n1 exists.
         http, fronts: the addresses in its status.
+        memory_pool: bytes that principals share.
     """
 
     def __init__(self, *, wall_ms: int | None = None) -> None:
@@ -71,6 +73,7 @@ class LocalNode:
         self.fail_with: CoterieError | None = None
         self.is_silent = False
         self.leader: str | None = "n1"
+        self.memory_pool = 4 << 30
         self.taken: list[Command] = []
         self.abandoned: list[int] = []
         self.members = Members("0" * 32, {"n1": Member("127.0.0.1:7201", "1" * 32)})
@@ -104,19 +107,27 @@ class LocalNode:
             if self.fail_with is not None:
                 asyncio.get_running_loop().call_soon(on_reply, RequestFailed(self.fail_with))
             return self._number()
-        return self._take(command, on_reply, key, fingerprint)
+        return self._take(command, on_reply, key, fingerprint, principal)
+
+    def memory_use(self, *principals: str) -> dict[str, MemoryUse]:
+        return self.machine.core.accounts.uses(principals, self.memory_pool)
 
     def issue(self, command: Command, on_reply: OnReply = _ignore, /) -> None:
-        self._take(command, on_reply, None, None)
+        self._take(command, on_reply, None, None, "")
 
     def _take(
-        self, command: Command, on_reply: OnReply, key: str | None, fingerprint: bytes | None
+        self,
+        command: Command,
+        on_reply: OnReply,
+        key: str | None,
+        fingerprint: bytes | None,
+        principal: str,
     ) -> int:
         seq = self._number()
         self.taken.append(command)
         copy = self._codec.decode(self._codec.encode(command))
         self._waiting[seq] = _PendingRequest(on_reply, key is not None)
-        self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index))
+        self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index, principal))
         if len(self._fresh) == 1:
             asyncio.get_running_loop().call_soon(self._seal)
         return seq
@@ -301,7 +312,7 @@ class LocalNode:
         delivered = self._index - 1
         groups = (Group(Origin("n1", 1), ack, requests, delivered),) if requests else ()
         for answer in self.machine.apply(
-            self._index, LogEntry(self._time_ms, self.wall_ms(), groups)
+            self._index, LogEntry(self._time_ms, self.wall_ms(), groups, self.memory_pool)
         ):
             seq = answer.request.seq
             waiting = self._waiting.get(seq)

@@ -6,11 +6,15 @@ cannot stop a node. An invalid envelope raises an error, because no correct lead
 
     [version, now_ms, wall_ms, [[node, boot, ack, [request, ...], delivered], ...]]
     request: [seq, body, key, fingerprint], and with a key the position that its node had applied
+
+From feature level 2, a request with a principal has both that position and the name, and an entry may end
+with the memory that principals share.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from sys import intern
 from typing import Annotated
 
 import msgspec
@@ -19,7 +23,7 @@ from coterie.api.schema import levels
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
-from coterie.wire.frames import Count, ForwardedRequest, NodeName
+from coterie.wire.frames import Count, Fingerprint, ForwardedRequest, Key, NodeName
 
 VERSION = 1
 
@@ -40,11 +44,20 @@ class EncodedGroup(msgspec.Struct, frozen=True):
     delivered: int = 0
 
 
+class _Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    seq: Count
+    body: bytes
+    key: Key | None = None
+    fingerprint: Fingerprint | None = None
+    applied: Count = 0
+    principal: str = ""
+
+
 class _Group(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     node: NodeName
     boot: Count
     ack: Count
-    requests: tuple[ForwardedRequest, ...]
+    requests: tuple[_Request, ...]
     delivered: Count = 0
 
 
@@ -53,18 +66,47 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     now_ms: Count
     wall_ms: _TimeMs
     groups: tuple[_Group, ...]
+    memory_pool: Count = 0
 
 
-def encode(now_ms: int, wall_ms: int, groups: Sequence[EncodedGroup] = ()) -> bytes:
-    """Encode one entry. Without groups, it contains only the time."""
+def encode(
+    now_ms: int,
+    wall_ms: int,
+    groups: Sequence[EncodedGroup] = (),
+    *,
+    level: int = levels.LEVEL,
+    memory_pool: int = 0,
+) -> bytes:
+    """Encode one entry. Without groups, it contains only the time.
+
+    Args:
+        level: feature level of the cluster.
+        memory_pool: see `LogEntry`.
+    """
+    row = _row if level >= 2 else _row_without_principal
     rows = [
-        [*group.origin, group.ack, list(map(_row, group.requests)), group.delivered]
+        [*group.origin, group.ack, list(map(row, group.requests)), group.delivered]
         for group in groups
     ]
+    if memory_pool and level >= 2:
+        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool])
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
 
 
 def _row(request: ForwardedRequest) -> list[object]:
+    if not request.principal:
+        return _row_without_principal(request)
+    return [
+        request.seq,
+        request.body,
+        request.key,
+        request.fingerprint,
+        request.applied,
+        request.principal,
+    ]
+
+
+def _row_without_principal(request: ForwardedRequest) -> list[object]:
     if request.key is None and request.fingerprint is None:
         return [request.seq, request.body, None, None]
     return [request.seq, request.body, request.key, request.fingerprint, request.applied]
@@ -88,7 +130,7 @@ def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> Log
         )
     codec = codec or commands.at(levels.LEVEL)
     groups = tuple([_read(group, codec) for group in envelope.groups])
-    return LogEntry(envelope.now_ms, envelope.wall_ms, groups)
+    return LogEntry(envelope.now_ms, envelope.wall_ms, groups, envelope.memory_pool)
 
 
 def _read(group: _Group, codec: commands.Codec) -> Group:
@@ -97,10 +139,18 @@ def _read(group: _Group, codec: commands.Codec) -> Group:
     return Group(
         Origin(group.node, group.boot),
         group.ack,
-        # A tuple from a list, because a generator takes twice the time.
+        # A tuple from a list, because a generator takes twice the time. All objects of a principal share
+        # one copy of its name.
         tuple(
             [
-                LogRequest(request.seq, command, request.key, request.fingerprint, request.applied)
+                LogRequest(
+                    request.seq,
+                    command,
+                    request.key,
+                    request.fingerprint,
+                    request.applied,
+                    intern(request.principal),
+                )
                 for request, command in zip(requests, found, strict=True)
             ]
         ),

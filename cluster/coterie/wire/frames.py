@@ -210,7 +210,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
     the last complete backup of this process started. access: it requires access tokens.
     expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
-    send.
+    send. memory_max: its memory limit in bytes; 0 if unknown.
     """
 
     boot: Count
@@ -236,6 +236,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     expired_certificates: Annotated[tuple[Word, ...], msgspec.Meta(max_length=8)] = ()
     acknowledged: Acknowledged = {}
     not_connected_to: Annotated[tuple[NodeName, ...], msgspec.Meta(max_length=64)] = ()
+    memory_max: Count = 0
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

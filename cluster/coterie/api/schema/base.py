@@ -63,6 +63,8 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
         memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
             more than this share of its free disk space; see `node/capacity.py`.
+        adds: the kind of objects that it can add. It is refused while its principal has its share of the
+            memory; see `machine/kernel/accounts.py`.
         verb: the right that a client needs; "admin" to configure objects.
     """
 
@@ -73,11 +75,17 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     is_urgent: ClassVar[bool] = False
     renews: ClassVar[bool] = False
     memory_max: ClassVar[float] = math.inf
+    adds: ClassVar[str] = ""
     verb: ClassVar[Verb] = "use"
 
     @property
     def work(self) -> int:
         """Approximate time to apply the command, in units of a simple one."""
+        return 1
+
+    @property
+    def added(self) -> int:
+        """Maximum number of objects that it `adds`."""
         return 1
 
     def texts_inside(self) -> Iterable[str]:
@@ -338,6 +346,27 @@ class QueueFull(Refusal, frozen=True, tag=13):
     def detail(self) -> str:
         what = "objects of a session" if self.what == SESSION_OBJECTS else self.what
         return f"the limit of {self.limit} {what} is reached; try again later"
+
+
+class MemoryShareUsed(Refusal, frozen=True, tag=184):
+    """The principal has used up its share of the memory."""
+
+    since: ClassVar[int] = 2
+    code: ClassVar[str] = "memory_share_exceeded"
+    http_statuses: ClassVar[tuple[int, ...]] = (429,)
+    retryable: ClassVar[bool] = True
+    internal: ClassVar[tuple[str, ...]] = ("principal", "used", "limit")
+
+    principal: str
+    used: int
+    limit: int
+
+    def detail(self) -> str:
+        return (
+            f'no room in the memory share of "{self.principal}": it uses {self.used:,} of '
+            f"{self.limit:,} bytes; close its sessions, delete its jobs or other objects, or give all "
+            "nodes more memory"
+        )
 
 
 class Abandoned(Outcome, frozen=True, tag=14):

@@ -282,6 +282,13 @@ SEARCH: Final = Query(
     "only results with this text in their name, or in the id, name or meta of a session; ignores case. "
     "A page can be empty and still have `next`",
 )
+PRINCIPAL: Final = Query(
+    "principal",
+    parse_text,
+    None,
+    _TEXT_SCHEMA,
+    "only those of this principal. A page can be empty and still have `next`",
+)
 ENTRIES: Final = Query(
     "entries",
     _parse_limit,

@@ -122,7 +122,8 @@ GROUP = PrimitiveCommand(
             operation=operations.list_sessions,
             items="sessions",
             id_field="session",
-            columns=("session", "name", "ttl_ms", "expires_in_ms", "holds#", "waits#", "meta"),
+            parameters=(option("principal", "Only the sessions of this principal."),),
+            columns=("session", "name", "principal", "ttl_ms", "expires_in_ms", "holds#", "waits#", "meta"),
             examples=("coterie sessions list", "coterie sessions list -o name | head -1"),
         ),
         Verb(
@@ -139,6 +140,13 @@ GROUP = PrimitiveCommand(
             "session",
             operation=operations.revoke_session,
             examples=('coterie sessions revoke $OTHER --reason "host a7 hangs"',),
+        ),
+        Verb(
+            name="revoke-all",
+            operation=operations.revoke_sessions,
+            details="They end when their clients close them, or after their TTL. --force ends them now, "
+            "which frees their memory.",
+            examples=('coterie sessions revoke-all --principal worker --reason "token leaked"',),
         ),
     ),
 )

@@ -10,6 +10,7 @@ renew_session = Operation(
     "POST /v1/sessions/{session}/keepalive", responses.SessionRenewed, "renewal"
 )
 revoke_session = Operation("POST /v1/sessions/{session}/revoke", responses.RevokeStatus, "write")
+revoke_sessions = Operation("POST /v1/sessions/revoke", Result, "write")
 close_session = Operation("DELETE /v1/sessions/{session}", Result, "write")
 get_session = Operation("GET /v1/sessions/{session}", responses.SessionView, "read")
 list_sessions = Operation("GET /v1/sessions", Result, "read")

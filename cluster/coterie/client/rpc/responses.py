@@ -101,7 +101,7 @@ class SessionView(Result, frozen=True, kw_only=True):
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
     `revoked`: the grants that the session must release before it can be renewed; only the first ones if
-    there are more than a page has.
+    there are more than a page has. `principal`: that has opened it; absent if access control was off.
     """
 
     session: str
@@ -117,6 +117,7 @@ class SessionView(Result, frozen=True, kw_only=True):
     more_holds: int = 0
     more_waits: int = 0
     revoked: list[RevokedGrant] = []
+    principal: str = ""
 
 
 class GrantedLock(Result, frozen=True, kw_only=True):

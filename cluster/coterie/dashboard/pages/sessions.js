@@ -38,16 +38,16 @@ const PAGE_OF = {
 };
 
 /** @type {Page} */
-export async function sessions(reader, { search, after }) {
+export async function sessions(reader, { search, principal, after }) {
   const { rows, next } = await reader.list(
     "/v1/sessions",
-    { search, after, entries: 3 },
+    { search, principal, after, entries: 3 },
     (page) => page.sessions,
   );
   return [
     heading(
       "Sessions",
-      "Clients, oldest first. When a session ends, everything it holds is released.",
+      `Clients${principal ? ` of ${principal}` : ""}, oldest first. When a session ends, everything it holds is released.`,
       filter("search", "Search by name, id or meta"),
     ),
     table(rows, (row) => row.session, {
@@ -55,6 +55,7 @@ export async function sessions(reader, { search, after }) {
         link(name ?? session, "session", { id: session }),
         small(shorten(pairsOf(meta), 80)),
       ],
+      Principal: ({ principal }) => principal && link(principal, "sessions", { principal }),
       Holds: (row) => objects(row.holds, row.more_holds),
       "Waits for": (row) => objects(row.waits, row.more_waits),
       "Expires in": expiry,
@@ -73,6 +74,7 @@ export async function session(reader, { id = "" }) {
   return [
     heading(view.name ?? id, ["Session ", code(id)], revokeSession(id)),
     facts({
+      ...(view.principal && { Principal: view.principal }),
       "Expires in": expiry(view),
       TTL: duration(view.ttl_ms),
       "Last renewed": `${duration(view.ttl_ms - view.expires_in_ms)} ago`,

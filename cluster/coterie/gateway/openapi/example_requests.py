@@ -451,6 +451,9 @@ _ACCESS: Final = (
     ExampleRequest("list the quotas", "GET /v1/quotas"),
     ExampleRequest("delete the quota", "DELETE /v1/quotas/*%2Fteam-a%2F", status=204),
     ExampleRequest("who am I?", "GET /v1/whoami"),
+    ExampleRequest(
+        "revoke the sessions of a principal", "POST /v1/sessions/revoke", {"principal": "billing"}
+    ),
     ExampleRequest("delete the token", "DELETE /v1/tokens/a7", status=204),
     ExampleRequest("delete the role", "DELETE /v1/roles/orders", status=204),
 )

@@ -137,6 +137,7 @@ class Write(Route):
             *CLUSTER_CODES,
             "idempotency_key_reused",
             "memory_full",
+            "memory_share_exceeded",
             "disk_full",
             *self.codes,
         )

@@ -81,13 +81,15 @@ def show_all(context: ReadContext, request: ParsedRequest) -> SessionPage:
     # The id of an imported session is known only while the session lives.
     if after is not None and sessions.get(after) is None and not sessions.existed(after):
         raise bad_request("after", "is not a valid session id; use `next` of the previous page")
-    text, ids = request.query["search"], request.query["ids"]
+    text, ids, principal = (request.query[name] for name in ("search", "ids", "principal"))
     found, following = scan(
         (
             (
                 session.id,
                 1 + len(session.meta or b"") // 512,
-                session if session.matches(text) else None,
+                session
+                if principal in {None, session.principal} and session.matches(text)
+                else None,
             )
             for session in sessions.after(after, ids)
         ),

@@ -20,9 +20,11 @@ from coterie.api.schema.base import (
     Outcome,
     Queued,
     QueueFull,
+    Refusal,
     SessionExpired,
     SessionNotFound,
 )
+from coterie.machine.kernel.accounts import Accounts
 from coterie.machine.kernel.deadlines import WAIT_ENDS, Deadlines
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
@@ -33,6 +35,7 @@ from coterie.machine.kernel.quotas import Quotas
 from coterie.machine.kernel.sessions import Revocation, Session, Sessions
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import KeptPosition, KeptPositions, Parked, QueueEntry
+from coterie.shares import EVERYBODY, ROOT, share
 
 T = TypeVar("T")
 
@@ -53,6 +56,9 @@ class Core:
         parked: number of current waits.
         kept_positions: positions in queues to which their owners may return.
         key: Idempotency-Key of the current request.
+        principal: of the current request. The objects that it creates count for it; see `accounts.py`.
+        limited: the principal whose shares are checked. It is empty while an atomic batch is executed,
+            which was checked before.
         answers: outcomes of the current entry so far.
         events: of the current entry so far.
         headroom: number of objects for which limits must have room; more than 1 only while the
@@ -69,8 +75,8 @@ class Core:
         self.wall_ms = 0
         self.arrivals = 0
         self.parked = 0
-        self.kept_positions = KeptPositions()
         self.key: str | None = None
+        self.principal = self.limited = ""
         self.headroom = 1
         self.end_budget = math.inf
         self.tokens = Tokens()
@@ -79,7 +85,9 @@ class Core:
         self.wall_deadlines = Deadlines()
         self.requests = RequestMemory()
         self.receivers = Receivers()
-        self.sessions = Sessions(self.tokens, self.position)
+        self.accounts = Accounts(self.requests)
+        self.kept_positions = KeptPositions(self.accounts.change)
+        self.sessions = Sessions(self.tokens, self.accounts, self.position)
         self.answers: list[RequestOutcome] = []
         self.events: list[Event] = []
         self.primitives: dict[str, Primitive] = {}
@@ -106,19 +114,52 @@ class Core:
 
     # Limits.
 
-    def full(self, collection: str, limit: int, *new: str) -> QueueFull | None:
-        """Return the refusal if objects cannot be created: a limit or a quota is reached.
+    def full(
+        self, collection: str, limit: int, *new: str, principal: str | None = None
+    ) -> Refusal | None:
+        """Return the refusal if objects cannot be created: a limit, a share or a quota is reached.
 
         Args:
             collection: such as "rooms".
             limit: number of such objects in the cluster.
             new: names of objects that do not exist.
+            principal: their owner, if it is not that of the current request.
         """
-        if new and len(self.names[collection]) + len(new) - 1 + self.headroom > limit:
-            return QueueFull(collection, limit)
+        if new:
+            if principal is None:
+                principal = self.limited
+            total, more = len(self.names[collection]), len(new) - 1 + self.headroom
+            if 2 * (total + more) > limit:
+                own = self.accounts.of(principal).numbers[collection]
+                if refusal := _beyond(collection, limit, total, more, principal, own):
+                    return refusal
+            if principal and (no_room := self.no_room(collection, len(new), principal)):
+                return no_room
         if self.quotas.names and not self.is_in_atomic_batch:
             return self.quotas.refusal(collection, new)[1]
         return None
+
+    def too_many(self, kind: str, what: str, limit: int, total: int, more: int) -> QueueFull | None:
+        """Return the refusal if more objects without names exceed a limit, or the principal's share of it.
+
+        Args:
+            kind: as in `accounts.OBJECT_BYTES`.
+            what: see `QueueFull`.
+            total: number of such objects in the cluster.
+        """
+        own = self.accounts.of(self.limited).numbers[kind]
+        return _beyond(what, limit, total, more, self.limited, own)
+
+    def too_large(
+        self, kind: str, what: str, limit: int, total: int, more: int
+    ) -> QueueFull | None:
+        """Like `too_many`, for the bytes of their data."""
+        own = self.accounts.of(self.limited).data_bytes[kind]
+        return _beyond(what, limit, total, more, self.limited, own)
+
+    def no_room(self, kind: str, number: int, principal: str) -> Refusal | None:
+        """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""
+        return self.accounts.refusal_to_add(principal, kind, number, self.accounts.pool)
 
     # Sessions.
 
@@ -161,12 +202,10 @@ class Core:
         """Refuse the renewals of a session until it has released a grant. With `force`, take it now."""
         session, owned_key, token, part = grant
         kind, name, _ = owned_key
-        if session.revoked is None:
-            session.revoked = {}
-        if token in session.revoked and not force:
+        if token in (session.revoked or ()) and not force:
             return
         revoked = RevokedGrant(kind, name, token, reason, part, force)
-        session.revoked[token] = Revocation(revoked, owned_key)
+        session.add_revocation(Revocation(revoked, owned_key))
         more = ((PARTS[kind], part),) if part else ()
         self.events.append(
             Event(
@@ -274,10 +313,10 @@ class Core:
 
     # Waiting.
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the limit of waiting requests is reached."""
-        return self.parked >= limits.PARKED_MAX
+    def refusal_to_wait(self) -> Refusal | None:
+        """Return the refusal if there is no room for the current request to wait."""
+        refusal = self.too_many("waits", "parked requests", limits.PARKED_MAX, self.parked, 1)
+        return refusal or self.no_room("waits", 1, self.limited)
 
     def next_arrival(self) -> int:
         """Return the arrival of a new queue entry."""
@@ -300,11 +339,12 @@ class Core:
     def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
         """Let the current request wait in a queue entry, for at most `wait_ms`.
 
-        The caller has checked `is_full`, and has added a new entry to its queue.
+        The caller has checked `refusal_to_wait`, and has added a new entry to its queue.
         """
         self.arrivals += 1
         self.parked += 1
-        parked = Parked(self.arrivals, self.now_ms + wait_ms, entry)
+        parked = Parked(self.arrivals, self.now_ms + wait_ms, entry, self.principal)
+        self.accounts.add(parked)
         if not entry.parked and entry.session is not None:
             self._owner(entry).add_wait(entry)
         self.kept_positions.forget(entry.arrival)
@@ -358,10 +398,13 @@ class Core:
         entry = parked.entry
         del entry.parked[parked.order]
         if not entry.parked:
-            if entry.keeps_position and (owner := entry.session or parked.key) is not None:
+            owner, principal = entry.session or parked.key, parked.principal
+            if entry.keeps_position and owner and not self.no_room("positions", 1, principal):
                 until_ms = self.now_ms + limits.POSITION_KEPT_MS
                 key = owner, entry.kind, "\n".join(entry.names)
-                self.kept_positions.add(KeptPosition(key, entry.arrival, entry.since_ms, until_ms))
+                self.kept_positions.add(
+                    KeptPosition(key, entry.arrival, entry.since_ms, until_ms, principal)
+                )
             if entry.session is not None:
                 self._owner(entry).remove_wait(entry)
             self.primitives[entry.kind].leave(entry)
@@ -380,10 +423,12 @@ class Core:
                 self.now_ms,
                 self.tokens.index,
                 level=self.level,
+                pool=self.accounts.pool,
             )
 
     def _unpark(self, parked: Parked) -> None:
         self.parked -= 1
+        self.accounts.remove(parked)
         self.deadlines.disarm(parked)
 
     # Granting released objects.
@@ -397,3 +442,19 @@ class Core:
         while self._dirty:
             kind, name = self._dirty.popleft()
             self.primitives[kind].settle(name)
+
+
+def _beyond(
+    what: str, limit: int, total: int, more: int, principal: str, own: int
+) -> QueueFull | None:
+    """Return the refusal if an amount exceeds a limit of the cluster, or a principal's share of it.
+
+    Args:
+        total, own: the amounts of all principals, and of this one.
+    """
+    if total + more > limit:
+        return QueueFull(what, limit)
+    most = share(own, limit - total)
+    if own + more > most and principal not in {EVERYBODY, ROOT}:
+        return QueueFull(f"{what} of one principal", most)
+    return None

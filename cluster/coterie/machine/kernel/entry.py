@@ -33,6 +33,7 @@ class LogRequest(msgspec.Struct, frozen=True, gc=False):
         key: Idempotency-Key of the client, if any.
         fingerprint: digest of the client's request, to detect reused keys.
         applied: log position of the node when it accepted the request.
+        principal: name of the client; empty if access control is off, and below feature level 2.
     """
 
     seq: int
@@ -40,6 +41,7 @@ class LogRequest(msgspec.Struct, frozen=True, gc=False):
     key: str | None = None
     fingerprint: bytes | None = None
     applied: int = 0
+    principal: str = ""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -65,11 +67,13 @@ class LogEntry(msgspec.Struct, frozen=True):
         now_ms: cluster time in ms. The state machine uses the maximum of it and its own time.
         wall_ms: wall clock of the leader in ms since 1970, for schedules and dates.
         groups: requests by origin, in the order the leader received them.
+        memory_pool: bytes that principals share; 0 if there is no limit. See `accounts.py`.
     """
 
     now_ms: int
     wall_ms: int
     groups: tuple[Group, ...] = ()
+    memory_pool: int = 0
 
 
 class RequestOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):

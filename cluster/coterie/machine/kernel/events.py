@@ -14,6 +14,7 @@ import msgspec
 
 from coterie.api import limits
 from coterie.api.primitives import COLLECTIONS
+from coterie.machine.kernel.sizes import text_bytes
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -63,26 +64,36 @@ class EventLog:
         first: the log has all events since this index.
     """
 
-    __slots__ = ("_entries", "_kept", "first")
+    __slots__ = ("_bytes", "_entries", "_kept", "first")
 
     def __init__(self) -> None:
-        self._entries: deque[tuple[int, list[Event]]] = deque()
-        self._kept = 0
+        self._entries: deque[tuple[int, list[Event], int]] = deque()
+        self._kept = self._bytes = 0
         self.first = 0
 
-    def add(self, index: int, events: list[Event]) -> None:
-        """Add the events of an entry."""
-        self._entries.append((index, events))
+    def add(self, index: int, events: list[Event], pool: int = 0) -> None:
+        """Add the events of an entry.
+
+        Args:
+            pool: the memory that principals share. The texts of events need at most an eighth as much.
+                0: there is no limit.
+        """
+        size = _text_bytes(events) if pool else 0
+        self._entries.append((index, events, size))
         self._kept += len(events)
-        while self._kept > limits.EVENTS_KEPT_MAX and len(self._entries) > 1:
-            oldest, forgotten = self._entries.popleft()
+        self._bytes += size
+        while len(self._entries) > 1 and (
+            self._kept > limits.EVENTS_KEPT_MAX or 0 < pool < 8 * self._bytes
+        ):
+            oldest, forgotten, size = self._entries.popleft()
+            self._bytes -= size
             self._kept -= len(forgotten)
             self.first = oldest + 1
 
     def start(self, index: int) -> None:
         """Start after this index, because the state was loaded from a snapshot."""
         self._entries.clear()
-        self._kept = 0
+        self._kept = self._bytes = 0
         self.first = index + 1
 
     def after(self, index: int) -> Iterator[tuple[int, list[Event]]]:
@@ -91,6 +102,16 @@ class EventLog:
         for entry in reversed(self._entries):
             if entry[0] <= index:
                 break
-            later.append(entry)
+            later.append(entry[:2])
         later.reverse()
         return iter(later)
+
+
+def _text_bytes(events: list[Event]) -> int:
+    size = 0
+    for event in events:
+        size += text_bytes(event.name)
+        for _, value in event.more:
+            if type(value) is str:
+                size += text_bytes(value)
+    return size

@@ -8,8 +8,9 @@ that one long wait does not keep all later outcomes in memory. The outcome of a 
 its origin has applied the entry that contains it, because a disconnected node may have to read it from
 a snapshot.
 
-A key is stored for a day of cluster time, or until there are too many. Then the principal that stores
-the most loses its oldest key, so that one client cannot push out the keys of others. The gateway adds
+A key is stored for a day of cluster time, or until there are too many for the limits or for the memory. Then
+the principal that stores the most loses its oldest key, so that one client cannot push out the keys of
+others. Keys do not count in accounts, because their principal could not delete them. The gateway adds
 the principal to a key after a space, which the keys of clients cannot contain. An outcome that changed
 nothing, such as a refusal, is repeated only for copies of the request that were sent before it: a
 client that repeats the request later gets a new attempt. Keys that begin with FINAL keep any outcome.
@@ -19,6 +20,7 @@ Source: Ongaro's thesis 6.3 (linearizable semantics); Lee et al., RIFL (2015).
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -70,6 +72,11 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     position: int
     outcome: Outcome
     size: int
+
+    @property
+    def memory(self) -> int:
+        """Its estimated memory. Small outcomes need several times their encoded size."""
+        return 450 + len(self.text) + min(6 * self.size, self.size + 150_000)
 
 
 class Amounts:
@@ -151,6 +158,7 @@ class RequestMemory:
         origins: by node.
         keys: Idempotency-Keys with an outcome, oldest first.
         key_bytes: total size of their outcomes.
+        key_memory: their estimated memory.
     """
 
     __slots__ = (
@@ -159,6 +167,7 @@ class RequestMemory:
         "_counts",
         "_waiting_keys",
         "key_bytes",
+        "key_memory",
         "keys",
         "origins",
     )
@@ -168,6 +177,7 @@ class RequestMemory:
         # A plain dict becomes slow if its first item is removed again and again.
         self.keys: OrderedDict[str, Key] = OrderedDict()
         self.key_bytes = 0
+        self.key_memory = 0
         self._waiting_keys: dict[str, Parked] = {}
         # Oldest first, and with some that have been dropped.
         self._by_principal: defaultdict[str, deque[Key]] = defaultdict(deque)
@@ -265,17 +275,32 @@ class RequestMemory:
         index: int,
         *,
         level: int,
+        pool: int = 0,
     ) -> None:
-        """Store the outcome of the first request with a key, after making room for it."""
+        """Store the outcome of the first request with a key, after making room for it.
+
+        Args:
+            pool: the memory that principals share, of which keys get a part; 0 if there is no limit.
+        """
         self._waiting_keys.pop(key, None)
         if key in self.keys:
             self._forget_key(key)
         settled = Key(key, fingerprint, now_ms, index, outcome, size_of(outcome))
+        room = math.inf
+        if pool:
+            # If the pool has shrunk, each request drops only a few more keys.
+            most = max(
+                pool // limits.KEYS_PART[2], limits.KEYS_MEMORY_MIN[2], self.key_memory - 10_000
+            )
+            room = most - settled.memory
         # An outcome contains all jobs that were reserved, so it may be large.
         while self.keys:
             if len(self.keys) >= limits.IDEMPOTENCY_KEYS_MAX:
                 amounts = self._counts
-            elif self.key_bytes + settled.size > limits.IDEMPOTENCY_BYTES_MAX:
+            elif (
+                self.key_bytes + settled.size > limits.IDEMPOTENCY_BYTES_MAX
+                or self.key_memory > room
+            ):
                 amounts = self._bytes
             else:
                 break
@@ -287,19 +312,21 @@ class RequestMemory:
 
     def add_key(self, settled: Key) -> None:
         """Add a key with its outcome as the newest one."""
-        principal = _principal_of(settled.text)
+        principal, memory = _principal_of(settled.text), settled.memory
         self.keys[settled.text] = settled
         self.key_bytes += settled.size
+        self.key_memory += memory
         self._by_principal[principal].append(settled)
         self._counts.change(principal, 1)
-        self._bytes.change(principal, settled.size)
+        self._bytes.change(principal, memory)
 
     def _forget_key(self, key: str) -> None:
         settled = self.keys.pop(key)
-        principal = _principal_of(key)
+        principal, memory = _principal_of(key), settled.memory
         self.key_bytes -= settled.size
+        self.key_memory -= memory
         self._counts.change(principal, -1)
-        self._bytes.change(principal, -settled.size)
+        self._bytes.change(principal, -memory)
         count, stored = self._counts.of.get(principal, 0), self._by_principal[principal]
         if not count:
             del self._by_principal[principal]

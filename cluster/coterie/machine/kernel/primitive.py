@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
+from sys import intern
 from typing import Any, ClassVar, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
@@ -84,6 +85,8 @@ class Layout(Generic[L]):
         values = msgspec.structs.asdict(record)
         for name in self._others:
             del values[name]
+        if values.get("principal"):
+            values["principal"] = intern(values["principal"])
         values.update(fields)
         return self._live(**values)
 

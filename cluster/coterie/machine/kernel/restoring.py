@@ -40,11 +40,12 @@ class Restoring:
     def own(self, session_id: str, owned_key: Owned, token: int) -> None:
         """Add a grant."""
         self.token(token)
-        owned = self.session(session_id).owned
+        session = self.session(session_id)
         must(token not in self._tokens, "two grants have the same token")
-        must(owned_key not in owned, "a session holds an object twice")
+        must(owned_key not in session.owned, "a session holds an object twice")
         self._tokens.add(token)
-        owned[owned_key] = token
+        session.owned[owned_key] = token
+        session.count("grants", 1, owned_key[1], owned_key[2])
 
     def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 import msgspec
 from sortedcontainers import SortedKeyList
@@ -23,6 +23,8 @@ from coterie.api.revocations import RevokedGrant
 from coterie.api.schema.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine.kernel import ksuids
+from coterie.machine.kernel.accounts import Accounts
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import QueueEntry, put_in_order
 
@@ -38,6 +40,11 @@ class Revocation(NamedTuple):
 
     grant: RevokedGrant
     owned_key: Owned
+
+    @property
+    def texts(self) -> tuple[str | None, ...]:
+        """The texts that it keeps in memory."""
+        return self.grant.name, self.grant.part, self.grant.reason
 
 
 @dataclass(slots=True, eq=False)
@@ -59,7 +66,11 @@ class Session:
             deadline.
         remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
             ended with it.
+        principal: that has opened it. Its grants count for this principal, too.
+        accounts: None without a principal.
     """
+
+    counts_as: ClassVar[str] = "sessions"
 
     id: str
     token: int
@@ -68,6 +79,8 @@ class Session:
     name: str | None
     meta: bytes | None
     sweep_ms: int = 0
+    principal: str = ""
+    accounts: Accounts | None = None
     is_ending: bool = False
     has_expired: bool = False
     remains_until_ms: int = 0
@@ -96,6 +109,15 @@ class Session:
         """Number of objects that the session holds or waits for."""
         return len(self.owned) + (0 if self.entries is None else len(self.entries))
 
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name) + len(self.meta or b"")
+
+    def count(self, kind: str, sign: int, *texts: str | None) -> None:
+        """Count an object of the session with its texts (sign 1), or stop counting it (-1)."""
+        if self.accounts is not None:
+            self.accounts.change(self.principal, kind, sign, sign * text_bytes(*texts))
+
     def matches(self, text: str) -> bool:
         """Return whether its id, name or meta contains a text, which is in lower case."""
         meta = (self.meta or b"").decode(errors="replace")
@@ -117,7 +139,8 @@ class Session:
     def add_grant(self, owned_key: Owned, token: int) -> None:
         """Add a grant. A new token for an object that is already held is a new grant."""
         if self.owned.get(owned_key) != token:
-            self.owned.pop(owned_key, None)
+            if self.owned.pop(owned_key, None) is None and self.accounts is not None:
+                self.count("grants", 1, owned_key[1], owned_key[2])
             self.owned[owned_key] = token
             self.holds_revision += 1
 
@@ -125,6 +148,23 @@ class Session:
         """Remove a grant."""
         del self.owned[owned_key]
         self.holds_revision += 1
+        if self.accounts is not None:
+            self.count("grants", -1, owned_key[1], owned_key[2])
+
+    def add_revocation(self, revocation: Revocation) -> None:
+        """Add or replace a revocation. It counts as a grant, because it can outlast the revoked one."""
+        grant = revocation.grant
+        if self.revoked is None:
+            self.revoked = {}
+        if (earlier := self.revoked.get(grant.token)) is not None:
+            self.count("grants", -1, *earlier.texts)
+        self.revoked[grant.token] = revocation
+        self.count("grants", 1, *revocation.texts)
+
+    def remove_revocation(self, token: int) -> None:
+        """Remove a revocation."""
+        assert self.revoked is not None
+        self.count("grants", -1, *self.revoked.pop(token).texts)
 
 
 class Sessions:
@@ -134,9 +174,11 @@ class Sessions:
         ending: the ending sessions, in the order of their next steps.
     """
 
-    __slots__ = ("_by_id", "_by_principal", "_in_order", "_position", "_tokens", "ending")
+    __slots__ = ("_accounts", "_by_id", "_in_order", "_position", "_tokens", "ending")
 
-    def __init__(self, tokens: Tokens, position: Callable[[QueueEntry], int]) -> None:
+    def __init__(
+        self, tokens: Tokens, accounts: Accounts, position: Callable[[QueueEntry], int]
+    ) -> None:
         """Create an empty collection.
 
         Args:
@@ -144,10 +186,9 @@ class Sessions:
             position: returns the position of an entry in its queue, from 1.
         """
         self._tokens = tokens
+        self._accounts = accounts
         self._position = position
         self._by_id: dict[str, Session] = {}
-        # Numbers of sessions.
-        self._by_principal: dict[str, int] = {}
         self._in_order = SortedKeyList(key=attrgetter("token"))
         self.ending: deque[Session] = deque()
 
@@ -158,7 +199,7 @@ class Sessions:
         """Iterate in order of opening."""
         return iter(self._in_order)
 
-    def open(self, command: OpenSession, now_ms: int) -> Session:
+    def open(self, command: OpenSession, now_ms: int, principal: str) -> Session:
         """Open a session. The caller has checked the limit."""
         token = self._tokens.next()
         if command.ksuid is None:
@@ -166,7 +207,7 @@ class Sessions:
         else:
             id = ksuids.imported(command.ksuid) or ksuids.made(command.ksuid, token)
         session = Session(
-            id, token, command.ttl_ms, 0, command.name, command.meta, command.sweep_ms
+            id, token, command.ttl_ms, 0, command.name, command.meta, command.sweep_ms, principal
         )
         session.renew(now_ms)
         self.add(session)
@@ -180,13 +221,10 @@ class Sessions:
     def add(self, session: Session) -> None:
         """Add a session whose token is larger than those of all others."""
         self._by_id[session.id] = session
-        principal = principal_of(session.id)
-        self._by_principal[principal] = self.number_of(principal) + 1
         self._in_order.add(session)
-
-    def number_of(self, principal: str) -> int:
-        """Return the number of live sessions of a principal; see `principal_of`."""
-        return self._by_principal.get(principal, 0)
+        if session.principal:
+            session.accounts = self._accounts
+            self._accounts.add(session)
 
     def get(self, id: str) -> Session | None:
         """Return the live session with this id. Commands of all other sessions are refused."""
@@ -201,11 +239,13 @@ class Sessions:
         """Remove a session whose deadline has been disarmed."""
         session.is_ending = False
         del self._by_id[session.id]
-        principal = principal_of(session.id)
-        self._by_principal[principal] -= 1
-        if not self._by_principal[principal]:
-            del self._by_principal[principal]
         self._in_order.remove(session)
+        if session.principal:
+            for _, name, part in session.owned:
+                session.count("grants", -1, name, part)
+            for revocation in (session.revoked or {}).values():
+                session.count("grants", -1, *revocation.texts)
+            self._accounts.remove(session)
 
     def refusal(self, id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for an id without a live session."""
@@ -250,6 +290,11 @@ class Sessions:
         later: Iterator[Session] = in_order.irange_key(token + 1)
         return later
 
+    def between(self, after: int, last: int) -> Iterator[Session]:
+        """Iterate over the sessions whose tokens are above `after`, up to `last`."""
+        found: Iterator[Session] = self._in_order.irange_key(after + 1, last)
+        return found
+
     def view_of(
         self,
         session: Session,
@@ -290,6 +335,7 @@ class Sessions:
             more_holds=len(owned) - first - len(holds),
             more_waits=len(entries) - start - len(shown),
             revoked=session.revoked_grants(room),
+            principal=session.principal,
         )
 
 
@@ -297,14 +343,6 @@ def token_of(id: str) -> int:
     """Return the token of the session with this id; 0 for an invalid id."""
     match = _ID.fullmatch(id)
     return int(match[1], 16) if match else ksuids.token_of(id)
-
-
-def principal_of(id: str) -> str:
-    """Return the mark of the principal that has opened a session; empty if it had no token.
-
-    The gateway adds it to the nonce, which has no hyphen.
-    """
-    return id.partition("-")[2].partition("-")[2]
 
 
 # Only for clients of ticketd: sessions that end at regular sweeps. Their ids are in `ksuids.py`.

@@ -19,6 +19,7 @@ from typing import ClassVar, NamedTuple, TypeAlias, TypeVar, final
 
 from coterie.api import limits
 from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.sizes import text_bytes
 
 
 @dataclass(slots=True, eq=False)
@@ -46,6 +47,12 @@ class QueueEntry:
     def names(self) -> tuple[str, ...]:
         """Names of all objects that the entry is for."""
         return (self.name,)
+
+    @property
+    def data_bytes(self) -> int:
+        """Memory of its names, and of its places in their queues."""
+        names = self.names
+        return 100 * len(names) + text_bytes(*names)
 
     @property
     def keeps_position(self) -> bool:
@@ -95,12 +102,19 @@ class Parked:
         fingerprint: of the first request with the key.
     """
 
+    counts_as: ClassVar[str] = "waits"
+
     order: int
     deadline_ms: int
     entry: QueueEntry
+    principal: str = ""
     key: str | None = None
     fingerprint: bytes | None = None
     requests: dict[RequestId, None] = field(default_factory=dict)
+
+    @property
+    def data_bytes(self) -> int:
+        return self.entry.data_bytes
 
 
 Owner: TypeAlias = tuple[str, str, str]
@@ -114,14 +128,17 @@ class KeptPosition(NamedTuple):
     arrival: int
     since_ms: int
     until_ms: int
+    principal: str = ""
 
 
 class KeptPositions:
     """Positions of entries that recently left their queues without a grant, oldest first."""
 
-    __slots__ = ("_by_arrival", "_by_owner")
+    __slots__ = ("_by_arrival", "_by_owner", "_count")
 
-    def __init__(self) -> None:
+    def __init__(self, count: Callable[[str, str, int, int], None]) -> None:
+        """Args: count is `Accounts.change`."""
+        self._count = count
         self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
         # Their arrivals. A session can have several entries in the queue of a semaphore.
         self._by_owner: dict[Owner, list[int]] = {}
@@ -134,6 +151,7 @@ class KeptPositions:
         if len(self._by_arrival) >= limits.KEPT_POSITIONS_MAX:
             self.forget(next(iter(self._by_arrival)))
         self._by_arrival[kept.arrival] = kept
+        self._count(kept.principal, "positions", 1, text_bytes(*kept.owner))
         insort(self._by_owner.setdefault(kept.owner, []), kept.arrival)
 
     def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
@@ -148,6 +166,7 @@ class KeptPositions:
         """Drop a position, if it is kept: its owner has returned, or was granted the object."""
         kept = self._by_arrival.pop(arrival, None)
         if kept is not None:
+            self._count(kept.principal, "positions", -1, -text_bytes(*kept.owner))
             arrivals = self._by_owner[kept.owner]
             arrivals.remove(arrival)
             if not arrivals:

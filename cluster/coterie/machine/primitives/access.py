@@ -31,9 +31,10 @@ from coterie.api.access import (
     TokenView,
 )
 from coterie.api.schema.base import Outcome, QueueFull
+from coterie.api.sessions import RevokeSessions
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.primitive import Primitive, Record, Table, WeightedRows
+from coterie.machine.kernel.primitive import Handler, Primitive, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, must
 
 
@@ -95,8 +96,9 @@ class Access(Primitive):
 
     kind = "access"
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, revoke_sessions: Handler) -> None:
         self._core = core
+        self._revoke_sessions = revoke_sessions
         self.roles = Roles()
         self.tokens = AccessTokens()
         self.quotas = core.quotas
@@ -144,10 +146,13 @@ class Access(Primitive):
         self.revision += 1
         return TokenSet(id, command.principal, command.roles, expires_ms)
 
-    def delete_token(self, command: DeleteToken, _: RequestId) -> Outcome:
+    def delete_token(self, command: DeleteToken, request: RequestId) -> Outcome:
         """Delete a token."""
-        if self.tokens.names.pop(command.id, None) is None:
+        token = self.tokens.names.pop(command.id, None)
+        if token is None:
             return AccessTokenNotFound(command.id)
+        if command.revoke_sessions:
+            self._revoke_sessions(RevokeSessions(token.principal, "token deleted"), request)
         self.revision += 1
         return TokenDeleted(command.id)
 

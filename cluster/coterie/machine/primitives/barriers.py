@@ -9,13 +9,12 @@ Source: the double barrier of ZooKeeper's recipes, with rounds in place of names
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import ClassVar
 
 from sortedcontainers import SortedDict
 
-from coterie.api import limits
 from coterie.api.barriers import (
     BARRIERS_MAX,
     SIZE_MAX,
@@ -45,6 +44,7 @@ from coterie.machine.kernel.primitive import (
 )
 from coterie.machine.kernel.restoring import Restoring, must
 from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import Parked, QueueEntry
 
 KIND = "barrier"
@@ -83,10 +83,18 @@ class Barrier:
         entering, leaving: the queue entries by session.
     """
 
+    counts_as: ClassVar[str] = "barriers"
+
+    name: str
     size: int
+    principal: str = ""
     members: dict[str, RoundMember] = field(default_factory=dict)
     entering: dict[str, BarrierQueueEntry] = field(default_factory=dict)
     leaving: dict[str, BarrierQueueEntry] = field(default_factory=dict)
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     @property
     def inside(self) -> int:
@@ -99,8 +107,11 @@ class Barrier:
 
 
 class _BarrierRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     size: int
+    principal: str = ""
 
 
 class _MemberRecord(Record):
@@ -156,7 +167,7 @@ class Barriers(Primitive):
         if barrier is None:
             if (refusal := core.full("barriers", BARRIERS_MAX, name)) is not None:
                 return refusal
-            barrier = Barrier(command.size)
+            barrier = Barrier(name, command.size, core.principal)
         elif barrier.size != command.size:
             return BarrierSizeDiffers(name, command.size, barrier.size)
         member = barrier.members.get(session.id)
@@ -167,21 +178,21 @@ class Barriers(Primitive):
             return refusal
         entry = barrier.entering.get(session.id)
         if entry is None and not barrier.members and self._has_waiters(barrier, barrier.size - 1):
-            self._by_name[name] = barrier
+            self._store(barrier)
             core.kept_positions.forget(core.arrival(session.id, KIND, name)[0])
             self._begin_round(name, barrier)
             return self._admit(name, barrier, session)
         if command.wait_ms <= 0:
             return self._incomplete(name, barrier, session.id)
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         if entry is None:
             if len(barrier.entering) >= WAITERS_MAX:
                 return QueueFull("waiters of a barrier", WAITERS_MAX)
             arrival, since_ms = core.arrival(session.id, KIND, name)
             entry = BarrierQueueEntry(name, session.id, arrival, since_ms, is_leaving=False)
             barrier.entering[session.id] = entry
-            self._by_name[name] = barrier
+            self._store(barrier)
         return core.park(entry, command.wait_ms)
 
     def leave_round(self, command: LeaveBarrier, _: RequestId) -> Outcome | Parked:
@@ -202,7 +213,7 @@ class Barriers(Primitive):
             core.mark_dirty(KIND, name)
         remaining = barrier.inside
         # The session has left, so from here on nothing can be refused.
-        if remaining == 0 or command.wait_ms <= 0 or core.is_full:
+        if remaining == 0 or command.wait_ms <= 0 or core.refusal_to_wait():
             return BarrierLeft(name, remaining)
         entry = barrier.leaving.get(session.id)
         if entry is None:
@@ -249,7 +260,7 @@ class Barriers(Primitive):
             if self._has_waiters(barrier, barrier.size):
                 self._begin_round(name, barrier)
         if not barrier.members and not barrier.entering:
-            del self._by_name[name]
+            self._core.accounts.remove(self._by_name.pop(name))
 
     def position(self, entry: BarrierQueueEntry) -> int:
         """Return 1: sessions enter and leave together."""
@@ -305,6 +316,11 @@ class Barriers(Primitive):
 
     # Rounds.
 
+    def _store(self, barrier: Barrier) -> None:
+        if barrier.name not in self._by_name:
+            self._by_name[barrier.name] = barrier
+            self._core.accounts.add(barrier)
+
     def _refresh(self, entered: BarrierEntered) -> Outcome | None:
         session = self._core.sessions.get(entered.session)
         is_inside = session and self.is_in_use(session, _owned(entered.name), entered.token)
@@ -350,14 +366,14 @@ class Barriers(Primitive):
     # Snapshots.
 
     def _dump_barriers(self) -> WeightedRows:
-        for name, barrier in self._by_name.items():
-            yield 1, _BARRIER.dump(barrier, name=name)
+        for barrier in self._by_name.values():
+            yield 1, _BARRIER.dump(barrier)
 
     def _load_barriers(self, records: Iterable[_BarrierRecord], restoring: Restoring) -> None:
         for record in records:
             must(record.name not in self._by_name, "two barriers have one name")
             must(0 < record.size <= SIZE_MAX, "a barrier has an invalid size")
-            self._by_name[record.name] = _BARRIER.load(record)
+            self._store(_BARRIER.load(record))
 
     def _dump_members(self) -> WeightedRows:
         for name, barrier in self._by_name.items():

@@ -15,7 +15,7 @@ joins a room in which no one has waited for an interval. In both cases it admits
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import ClassVar, NamedTuple
@@ -53,6 +53,7 @@ from coterie.machine.kernel.primitive import (
     target_in,
 )
 from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.sizes import text_bytes
 
 KIND = "room"
 
@@ -80,6 +81,7 @@ class Room:
     """
 
     active_ms_min: ClassVar[int] = limits.ROOM_ACTIVE_MS_MIN
+    counts_as: ClassVar[str] = "rooms"
 
     name: str
     token: int
@@ -88,6 +90,7 @@ class Room:
     active_windows: int
     since_ms: int
     check_every_ms: int = 0
+    principal: str = ""
     joined: int = 0
     expired_to: int = 0
     timer: WindowTimer | None = None
@@ -96,6 +99,13 @@ class Room:
     def open(self) -> None:
         """Make the first step of a new room."""
         self.steps.append(WindowStep(self.window_size, self.since_ms))
+
+    @property
+    def data_bytes(self) -> int:
+        """Its name, and the steps that its settings can cause, because visitors cannot be refused."""
+        possible = max(self.active_windows, self.active_ms_min // self.pace_ms + 1)
+        steps = max(len(self.steps), min(possible, limits.ROOM_STEPS_MAX))
+        return text_bytes(self.name) + 130 * steps
 
     @property
     def settings(self) -> tuple[int, int, int]:
@@ -185,6 +195,8 @@ class WindowTimer:
 
 
 class _RoomRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     token: int
     window_size: int
@@ -197,6 +209,7 @@ class _RoomRecord(Record):
     order: int
     deadline_ms: int
     check_every_ms: int
+    principal: str = ""
 
 
 _ROOM = Layout(_RoomRecord, Room, derived=("timer",))
@@ -237,13 +250,23 @@ class Rooms(Primitive):
         room = self._by_name.get(name)
         if room is None:
             kind = CheckedRoom if command.check_every_ms else Room
-            room = kind(name, core.tokens.next(), *settings, core.now_ms, command.check_every_ms)
+            room = kind(
+                name,
+                core.tokens.next(),
+                *settings,
+                core.now_ms,
+                command.check_every_ms,
+                core.principal,
+            )
             room.open()
             self._by_name[room.name] = room
+            core.accounts.add(room)
             self._emit("created", room)
             return RoomSet(name, *settings, room.token, created=True)
         if settings != room.settings and not command.only_new:
-            room.change(settings)
+            with core.accounts.changing(room):
+                room.change(settings)
+                room.principal = core.principal
             self._emit("changed", room)
             if room.timer is not None:
                 # A shorter interval counts from the last step, too.
@@ -258,6 +281,7 @@ class Rooms(Primitive):
         room = self._by_name[command.room]
         self._stop(room)
         del self._by_name[room.name]
+        self._core.accounts.remove(room)
         self._emit("deleted", room)
         return RoomDeleted(room.name)
 
@@ -267,7 +291,8 @@ class Rooms(Primitive):
             return refusal
         core, room = self._core, self._by_name[command.room]
         if room.is_idle(core.now_ms):
-            self._restart(room)
+            with core.accounts.changing(room):
+                self._restart(room)
         room.joined += 1
         if room.timer is None and room.joined > room.window_end:
             self._start(room)
@@ -289,7 +314,9 @@ class Rooms(Primitive):
         for room in self._by_name.values():
             self._stop(room)
             room.joined = room.expired_to = max(last, room.joined)
-            room.steps = deque([WindowStep(room.joined + room.window_size, room.steps[-1].at_ms)])
+            step = WindowStep(room.joined + room.window_size, room.steps[-1].at_ms)
+            with self._core.accounts.changing(room):
+                room.steps = deque([step])
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         return self._refuse(JoinRoom(name))
@@ -352,7 +379,8 @@ class Rooms(Primitive):
         """Move the window by one step, however late it is."""
         room = timer.room
         room.timer = None
-        self._step(room)
+        with self._core.accounts.changing(room):
+            self._step(room)
         if room.joined > room.window_end:
             self._start(room)
 
@@ -409,6 +437,7 @@ class Rooms(Primitive):
             )
             layout = _CHECKED_ROOM if record.check_every_ms else _ROOM
             room = self._by_name[record.name] = layout.load(record, steps=deque(record.steps))
+            self._core.accounts.add(room)
             if room.joined <= room.window_end:
                 must(
                     (record.order, record.deadline_ms) == (0, DISARMED),

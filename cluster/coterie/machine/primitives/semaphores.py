@@ -60,6 +60,7 @@ from coterie.machine.kernel.primitive import (
 )
 from coterie.machine.kernel.restoring import Restoring, in_order, must
 from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import Parked, QueueEntry
 
 KIND = "semaphore"
@@ -98,10 +99,18 @@ class Semaphore:
         queue: (priority, arrival, entry), sorted. Invariant: the first one does not fit.
     """
 
+    counts_as: ClassVar[str] = "semaphores"
+
+    name: str
     limit: int
+    principal: str = ""
     held: int = 0
     holders: OrderedDict[int, UnitsGrant] = field(default_factory=OrderedDict)
     queue: list[tuple[int, int, SemaphoreQueueEntry]] = field(default_factory=list)
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     def fits(self, units: int) -> bool:
         """Return whether these units could be granted if there were no waiters."""
@@ -115,8 +124,11 @@ class Semaphore:
 
 
 class _SemaphoreRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     limit: int
+    principal: str = ""
 
 
 class _GrantRecord(Record):
@@ -192,7 +204,8 @@ class Semaphores(Primitive):
         core, name = self._core, command.name
         semaphore = self._by_name.get(name)
         if semaphore is None:
-            semaphore = self._by_name[name] = Semaphore(command.limit)
+            semaphore = self._by_name[name] = Semaphore(name, command.limit, core.principal)
+            core.accounts.add(semaphore)
             previous_limit = None
             core.events.append(Event("made", KIND, name, more=(("limit", command.limit),)))
         else:
@@ -217,7 +230,7 @@ class Semaphores(Primitive):
         if (refusal := self._refuse_delete(command)) is not None:
             return refusal
         name = command.name
-        del self._by_name[name]
+        self._core.accounts.remove(self._by_name.pop(name))
         self._core.events.append(Event("deleted", KIND, name))
         return SemaphoreDeleted(name)
 
@@ -232,8 +245,8 @@ class Semaphores(Primitive):
         if refusal is None:
             core.kept_positions.forget(arrival)
             return self._grant(semaphore, session, name, units, command.note)
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
             return QueueFull("waiters of a semaphore", limits.WAITERS_PER_SEMAPHORE_MAX)
         entry = SemaphoreQueueEntry(
@@ -251,7 +264,7 @@ class Semaphores(Primitive):
         assert session is not None
         held = self.units(name, token)
         units = held if command.units is None else min(held, command.units)
-        self._take(name, token, units)
+        self._take(session, name, token, units)
         more: tuple[tuple[str, int], ...] = (("units", units),)
         if units < held:
             more += (("left", held - units),)
@@ -268,7 +281,7 @@ class Semaphores(Primitive):
         """Release the grant of a session that has ended, or one that is taken by force."""
         name = owned_key[1]
         units = self.units(name, token)
-        self._take(name, token, units)
+        self._take(session, name, token, units)
         more = (("units", units),)
         self._core.events.append(Event("lost", KIND, name, session.id, token, more))
 
@@ -454,7 +467,7 @@ class Semaphores(Primitive):
             return NotHolder(name, session.id, KIND)
         return StaleToken(name, token, _newest(semaphore), KIND)
 
-    def _take(self, name: str, token: int, units: int) -> None:
+    def _take(self, session: Session, name: str, token: int, units: int) -> None:
         """Remove units from a grant, and the grant with its last unit."""
         semaphore = self._by_name[name]
         grant = semaphore.holders[token]
@@ -463,6 +476,7 @@ class Semaphores(Primitive):
         if not grant.units:
             del semaphore.holders[token]
             self.grants -= 1
+            session.count("units", -1, grant.note)
         if semaphore.queue:
             self._core.mark_dirty(KIND, name)
 
@@ -481,6 +495,7 @@ class Semaphores(Primitive):
         semaphore.holders[token] = grant
         semaphore.held += grant.units
         self.grants += 1
+        self._core.holder(grant.session).count("units", 1, grant.note)
 
     def _enter(self, semaphore: Semaphore, entry: SemaphoreQueueEntry) -> None:
         rank = semaphore.rank(entry.priority, entry.arrival)
@@ -515,13 +530,14 @@ class Semaphores(Primitive):
     # Snapshots.
 
     def _dump_semaphores(self) -> WeightedRows:
-        for name, semaphore in self._by_name.items():
-            yield 1, _SEMAPHORE.dump(semaphore, name=name)
+        for semaphore in self._by_name.values():
+            yield 1, _SEMAPHORE.dump(semaphore)
 
     def _load_semaphores(self, records: Iterable[_SemaphoreRecord], restoring: Restoring) -> None:
         for record in in_order(records, "semaphores", "name"):
             must(record.limit >= 0, "a limit is below zero")
-            self._by_name[record.name] = _SEMAPHORE.load(record)
+            semaphore = self._by_name[record.name] = _SEMAPHORE.load(record)
+            self._core.accounts.add(semaphore)
 
     def _dump_grants(self) -> WeightedRows:
         for name, semaphore in self._by_name.items():

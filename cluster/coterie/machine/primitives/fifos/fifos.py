@@ -121,7 +121,8 @@ class Fifos(Primitive):
         if fifo is not None:
             self._use(fifo)
             return FifoCreated(name, *settings, created=False)
-        fifo = Fifo(name, core.tokens.next(), *settings, command.drops_tickets)
+        fifo = Fifo(name, core.tokens.next(), *settings, command.drops_tickets, core.principal)
+        core.accounts.add(fifo)
         self._by_name[fifo.name] = fifo
         self._use(fifo)
         core.events.append(Event("created", KIND, name))
@@ -155,8 +156,17 @@ class Fifos(Primitive):
             )
             number, now_ms = core.tokens.next(), core.now_ms
             ticket = FifoTicket(
-                fifo, command.ticket, number, now_ms, now_ms, wait_ms, accept_ms, done_ms
+                fifo,
+                command.ticket,
+                number,
+                now_ms,
+                now_ms,
+                wait_ms,
+                accept_ms,
+                done_ms,
+                core.principal,
             )
+            core.accounts.add(ticket)
             self._tickets[ticket.id] = ticket
             fifo.add(ticket)
             core.events.append(_event("queued", ticket))
@@ -182,8 +192,8 @@ class Fifos(Primitive):
             wait_ms = min(wait_ms, ticket.wait_timeout_ms)
         if wait_ms <= 0:
             return self._not_your_turn(ticket)
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         return core.park(ticket.entry or ticket.fifo.add_wait(ticket, core.next_arrival()), wait_ms)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
@@ -360,9 +370,9 @@ class Fifos(Primitive):
             return None if ticket.fifo is fifo else TurnNotFound(command.fifo, command.ticket)
         if len(fifo) >= limits.TICKETS_PER_FIFO_MAX:
             return QueueFull("tickets of a fifo", limits.TICKETS_PER_FIFO_MAX)
-        if len(self._tickets) + core.headroom > limits.FIFO_TICKETS_MAX:
-            return QueueFull("tickets of fifos", limits.FIFO_TICKETS_MAX)
-        return None
+        return core.too_many(
+            "fifo tickets", "tickets of fifos", limits.FIFO_TICKETS_MAX, self.tickets, core.headroom
+        )
 
     def _refuse_finish(self, command: FinishTurn) -> Refusal | None:
         ticket = self._find(command.fifo, command.ticket)
@@ -431,7 +441,7 @@ class Fifos(Primitive):
         if ticket.state == ACCEPTED:
             fifo.holds.add(core.now_ms - ticket.since_ms)
         fifo.queue.remove(ticket)
-        del self._tickets[ticket.id]
+        core.accounts.remove(self._tickets.pop(ticket.id))
         self._use(fifo)
         core.events.append(_event(why, ticket))
         core.mark_dirty(KIND, fifo.name)
@@ -439,11 +449,11 @@ class Fifos(Primitive):
     def _delete(self, fifo: Fifo, why: str) -> None:
         core = self._core
         core.deadlines.disarm(fifo)
-        del self._by_name[fifo.name]
+        core.accounts.remove(self._by_name.pop(fifo.name))
         gone = FifoNotFound(fifo.name)
         for ticket in fifo.tickets():
             self._stop(ticket)
-            del self._tickets[ticket.id]
+            core.accounts.remove(self._tickets.pop(ticket.id))
             entry = fifo.remove_wait(ticket)
             if entry is not None:
                 core.grant(entry, gone)

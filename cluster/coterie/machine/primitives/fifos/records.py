@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import ClassVar, Final
 
 from coterie.api import limits
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
@@ -22,6 +22,8 @@ _STATES: Final[Mapping[str, TurnState]] = {state: state for state in (WAITING, N
 class FifoRecord(Record):
     """One queue; `holds` is the number of `HoldStatistics`, followed by its other fields."""
 
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     number: int
     wait_timeout_ms: int
@@ -34,10 +36,13 @@ class FifoRecord(Record):
     scaled: int
     recent: list[int]
     drops_tickets: bool
+    principal: str = ""
 
 
 class TicketRecord(Record):
     """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
+
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
 
     fifo: str
     id: str
@@ -52,6 +57,7 @@ class TicketRecord(Record):
     deadline_ms: int
     receivers: int
     arrival: int
+    principal: str = ""
 
 
 _FIFO = Layout(FifoRecord, Fifo, derived=("entries", "queue"))
@@ -86,6 +92,7 @@ class FifoRows:
             numbers.add(record.number)
             holds = HoldStatistics(record.holds, record.scaled, tuple(record.recent))
             fifo = self.fifos[record.name] = _FIFO.load(record, holds=holds)
+            self.core.accounts.add(fifo)
             must(min(fifo.settings) >= 0, "a timeout of a fifo is negative")
             must(
                 min(record.holds, record.scaled, *record.recent) >= 0
@@ -120,6 +127,7 @@ class FifoRows:
             must(record.id not in self.tickets, "two tickets have the same id")
             ticket = _TICKET.load(record, fifo=fifo, state=_STATES[record.state])
             self.tickets[ticket.id] = ticket
+            self.core.accounts.add(ticket)
             must((ticket.state != WAITING) == is_head, "only the oldest ticket can have its turn")
             must(
                 (ticket.receivers > 0) == (ticket.state == ACCEPTED),

@@ -11,6 +11,7 @@ from sortedcontainers import SortedKeyList
 
 from coterie.api.fifos import ACCEPTED, WAITING, TurnState
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, Deadlines
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 from coterie.machine.primitives.fifos.holds import HoldStatistics
 
@@ -38,6 +39,8 @@ class FifoTicket:
         entry: queue entry of its waiting requests; None if there are none.
     """
 
+    counts_as: ClassVar[str] = "fifo tickets"
+
     fifo: Fifo
     id: str
     number: int
@@ -46,11 +49,16 @@ class FifoTicket:
     wait_timeout_ms: int
     accept_timeout_ms: int
     done_timeout_ms: int
+    principal: str = ""
     state: TurnState = WAITING
     token: int = 0
     timer: TicketTimer | None = None
     receivers: int = 0
     entry: FifoQueueEntry | None = None
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.id)
 
     def start_timer(self, deadlines: Deadlines) -> None:
         """Start the timer of a turn that is notified or accepted, if it has a timeout."""
@@ -85,6 +93,8 @@ class Fifo:
         holds: from acceptance to end.
     """
 
+    counts_as: ClassVar[str] = "fifos"
+
     name: str
     number: int
     wait_timeout_ms: int
@@ -93,6 +103,7 @@ class Fifo:
     unused_destroy_timeout_ms: int
     allow_overrides: bool
     drops_tickets: bool = False
+    principal: str = ""
     deadline_ms: int = DISARMED
     entries: int = 0
     queue: SortedKeyList | None = None
@@ -100,6 +111,10 @@ class Fifo:
 
     def __len__(self) -> int:
         return 0 if self.queue is None else len(self.queue)
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     @property
     def settings(self) -> tuple[int, int, int, int, bool]:

@@ -83,7 +83,7 @@ class KeptTubes:
         self,
         core: Core,
         tubes: SortedDict[str, Tube],
-        tube: Callable[[str], Tube],
+        tube: Callable[[str, str], Tube],
         remove_if_unused: Callable[[Tube], None],
     ) -> None:
         self._core = core
@@ -107,7 +107,7 @@ class KeptTubes:
             return refusal
         for name in new:
             token = core.tokens.next()
-            self._add(self._tube(name), session.id, token)
+            self._add(self._tube(name, core.principal), session.id, token)
             session.add_grant(_kept(name), token)
         for name in command.drop:
             if name not in kept and _kept(name) in session.owned:

@@ -129,7 +129,7 @@ class Jobs(WallTimePrimitive):
         if (refusal := self._refuse_put(command)) is not None:
             return refusal
         store = self.store
-        tube = store.tube(name)
+        tube = store.tube(name, core.principal)
         delay_ms, at_ms = store.delay_of(command)
         job = Job(
             store.next_id(tube, command.key),
@@ -142,6 +142,7 @@ class Jobs(WallTimePrimitive):
             max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
             core.now_ms,
             command.dead_letter,
+            core.principal,
         )
         if command.by_due:
             job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
@@ -159,19 +160,21 @@ class Jobs(WallTimePrimitive):
             return session
         store, names = self.store, tuple(dict.fromkeys(command.tubes))
         known = [tube for name in names if (tube := store.tubes.get(name)) is not None]
-        taken = store.take(known, command.limit, session, command.hold_ms, command.worker)
+        taken = store.take(
+            known, command.limit, session, core.principal, command.hold_ms, command.worker
+        )
         if taken:
             return Reserved(taken)
         if command.wait_ms <= 0:
             return _NOTHING
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         if any(len(tube.waiters) >= limits.WAITERS_PER_TUBE_MAX for tube in known):
             return QueueFull("waiters of a tube", limits.WAITERS_PER_TUBE_MAX)
         absent = [name for name in names if name not in store.tubes]
         if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
             return refusal
-        tubes = tuple(store.tube(name) for name in names)
+        tubes = tuple(store.tube(name, core.principal) for name in names)
         arrival, since_ms = core.arrival(command.session, KIND, *names)
         entry = TubeQueueEntry(
             names[0],
@@ -193,7 +196,9 @@ class Jobs(WallTimePrimitive):
             return session
         if (refusal := self._missing_or_reserved(command)) is not None:
             return refusal
-        return OneReserved(self.store.reserve(self.store.jobs[command.job], session))
+        return OneReserved(
+            self.store.reserve(self.store.jobs[command.job], session, self._core.principal)
+        )
 
     def delete(self, command: DeleteJob, _: RequestId) -> JobDeleted | Refusal:
         """Delete a job: with the token if it is reserved, otherwise without one."""
@@ -322,7 +327,7 @@ class Jobs(WallTimePrimitive):
                 return TubePaused(name, 0)
             if (refusal := core.full("tubes", limits.TUBES_MAX, name)) is not None:
                 return refusal
-            tube = self.store.tube(name)
+            tube = self.store.tube(name, core.principal)
         tube.pauses += 1
         before, tube.pause = tube.pause, None
         if before is not None:
@@ -378,8 +383,11 @@ class Jobs(WallTimePrimitive):
                 session = core.grantable_session(entry)
                 if session is None:
                     continue  # The session has expired, and its queue entry is gone.
+            principal = next(iter(entry.parked.values())).principal
             # Reserve first: a tube may be removed when its last waiter leaves.
-            taken = self.store.take(entry.tubes, entry.limit, session, entry.hold_ms, entry.worker)
+            taken = self.store.take(
+                entry.tubes, entry.limit, session, principal, entry.hold_ms, entry.worker
+            )
             self.store.leave(entry)
             core.grant(entry, Reserved(taken))
 
@@ -466,12 +474,15 @@ class Jobs(WallTimePrimitive):
             return DuplicateKey(command.tube, command.key, job_id, state)
         if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
             return in_use
-        if len(self.store.jobs) + headroom > limits.JOBS_MAX:
-            return QueueFull("jobs", limits.JOBS_MAX)
+        core, store = self._core, self.store
+        if refusal := core.too_many("jobs", "jobs", limits.JOBS_MAX, len(store.jobs), headroom):
+            return refusal
         # The other jobs of a batch may have the maximum size.
-        others = (headroom - 1) * limits.JOB_BODY_BYTES_MAX
-        if self.store.bytes + len(command.body) + others > limits.JOB_BYTES_MAX:
-            return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        more = len(command.body) + (headroom - 1) * limits.JOB_BODY_BYTES_MAX
+        if refusal := core.too_large(
+            "jobs", "bytes of jobs", limits.JOB_BYTES_MAX, store.bytes, more
+        ):
+            return refusal
         quotas = self._core.quotas
         if quotas.names and not self._core.is_in_atomic_batch:
             return quotas.refusal_to_store(*_stores(command), {})

@@ -46,6 +46,8 @@ class _CountersRecord(Record):
 
 
 class _TubeRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     number: int
     total: int
@@ -53,10 +55,13 @@ class _TubeRecord(Record):
     pauses: int
     paused_for_ms: int | None
     resumes_ms: int | None
+    principal: str = ""
 
 
 class _JobRecord(Record):
     """`rank`: due time of a delayed job, burial number of a buried one, else 0."""
+
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
 
     id: int
     tube: str
@@ -73,10 +78,11 @@ class _JobRecord(Record):
     dead_letter: DeadLetter | None
     at_ms: int | None
     history: JobCounters | None
+    principal: str = ""
 
 
 class _HoldRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
+    newer: ClassVar[Mapping[str, int]] = {"worker": 2, "principal": 2}
 
     token: int
     job: int
@@ -84,6 +90,7 @@ class _HoldRecord(Record):
     since_ms: int
     deadline_ms: int
     worker: str | None = None
+    principal: str = ""
 
 
 class _EntryRecord(Record):
@@ -161,6 +168,7 @@ class _Rows:
             must(record.number not in numbers, "two tubes have one number")
             numbers.add(record.number)
             tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
+            store.core.accounts.add(tube)
             if record.paused_for_ms is not None:
                 must(record.resumes_ms is not None, "a pause has no end")
                 assert record.resumes_ms is not None

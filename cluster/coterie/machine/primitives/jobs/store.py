@@ -99,18 +99,19 @@ class JobStore:
 
     # Tubes.
 
-    def tube(self, name: str) -> Tube:
-        """Return the tube with this name; create it if necessary."""
+    def tube(self, name: str, principal: str) -> Tube:
+        """Return the tube with this name; create it for a principal if necessary."""
         tube: Tube | None = self.tubes.get(name)
         if tube is None:
             self.tubes_made += 1
-            self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs)
+            self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs, principal)
+            self.core.accounts.add(tube)
         return tube
 
     def remove_if_unused(self, tube: Tube) -> None:
         """Remove a tube that is no longer needed."""
         if not tube.is_needed:
-            del self.tubes[tube.name]
+            self.core.accounts.remove(self.tubes.pop(tube.name))
 
     def pause(self, tube: Tube, for_ms: int, ends_ms: int) -> None:
         """Pause a tube until `ends_ms`. It must not be paused yet."""
@@ -191,6 +192,7 @@ class JobStore:
         size = job.size
         self.bytes += sign * size
         self.core.quotas.store(job.tube.name, size, sign)
+        self.core.accounts.add(job, sign)
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
@@ -280,6 +282,7 @@ class JobStore:
         tubes: Iterable[Tube],
         limit: int,
         session: Session | None,
+        principal: str,
         hold_ms: int | None = None,
         worker: str | None = None,
     ) -> tuple[Reservation, ...]:
@@ -304,13 +307,14 @@ class JobStore:
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
-            taken.append(self.reserve(best, session, hold_ms, worker))
+            taken.append(self.reserve(best, session, principal, hold_ms, worker))
         return tuple(taken)
 
     def reserve(
         self,
         job: Job,
         session: Session | None,
+        principal: str,
         hold_ms: int | None = None,
         worker: str | None = None,
     ) -> Reservation:
@@ -320,7 +324,9 @@ class JobStore:
         self.dequeue(job)
         token = core.tokens.next()
         session_id = None if session is None else session.id
-        hold = Hold(job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms, worker)
+        hold = Hold(
+            job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms, worker, principal
+        )
         counters = job.counters
         counters.attempts += 1
         job.mark_reserved(hold)
@@ -344,7 +350,8 @@ class JobStore:
         )
 
     def arm_hold(self, hold: Hold) -> None:
-        """Set the timer of a reservation."""
+        """Set the timer of a reservation, and count it."""
+        self.core.accounts.add(hold)
         self.core.deadlines.arm(JOB_TTR, hold.token, hold)
 
     def end_hold(self, job: Job) -> Hold:
@@ -352,6 +359,7 @@ class JobStore:
         core, hold = self.core, job.hold
         assert hold is not None, "the job is not reserved"
         core.deadlines.disarm(hold)
+        core.accounts.remove(hold)
         self.dequeue(job)
         job.hold = None
         session = self.session_of(hold)
@@ -369,6 +377,7 @@ class JobStore:
         Args:
             session: session of the worker, which may have just ended.
         """
+        failure = self.core.accounts.storable(job.principal, failure)
         worker = failure.worker
         if worker is None and session is not None:
             worker = session.name or session.id
@@ -386,7 +395,7 @@ class JobStore:
         """Move a job to its dead letter tube if too many attempts have failed.
 
         The job's key becomes free in its former tube. If the dead letter tube cannot be created because
-        of the limit, the job stays and is retried.
+        of a limit, the job stays and is retried.
 
         Returns:
             whether the job was moved. It is ready then.
@@ -397,16 +406,18 @@ class JobStore:
         counters = job.counters
         if counters.recent_failures < letter.after:
             return False
-        if letter.tube not in self.tubes and self.core.full("tubes", limits.TUBES_MAX, letter.tube):
+        if letter.tube not in self.tubes and self.core.full(
+            "tubes", limits.TUBES_MAX, letter.tube, principal=job.principal
+        ):
             return False
         source = job.tube
         if job.has_live_key:
             self._forget_key(job)
+        self._weigh(job, -1)
         counters.came_from = source.name
         job.dead_letter = None
         self._restart_failures(job)
-        self._weigh(job, -1)
-        job.tube = tube = self.tube(letter.tube)
+        job.tube = tube = self.tube(letter.tube, job.principal)
         self._weigh(job, 1)
         tube.total += 1
         self.emit("dead_lettered", job, came_from=source.name)

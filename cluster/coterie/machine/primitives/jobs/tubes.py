@@ -20,6 +20,7 @@ from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
 from coterie.api.jobs import STATES, DeadLetter
+from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
 READY, DELAYED, RESERVED, BURIED = range(4)
@@ -63,12 +64,19 @@ class Hold(msgspec.Struct, gc=False, eq=False):
         deadline_ms: DISARMED after the reservation has ended.
     """
 
+    counts_as: ClassVar[str] = "reservations"
+
     job: int
     token: int
     session: str | None
     since_ms: int
     deadline_ms: int
     worker: str | None
+    principal: str = ""
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.worker)
 
 
 class Job(msgspec.Struct, gc=False, eq=False):
@@ -82,6 +90,8 @@ class Job(msgspec.Struct, gc=False, eq=False):
         at_ms: wall time at which a delayed job is ready at the latest.
     """
 
+    counts_as: ClassVar[str] = "jobs"
+
     id: int
     tube: Tube
     body: bytes
@@ -92,6 +102,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
     ttr_ms: int
     created_ms: int
     dead_letter: DeadLetter | None
+    principal: str = ""
     state: int = READY
     entry: int = 0
     hold: Hold | None = None
@@ -117,6 +128,17 @@ class Job(msgspec.Struct, gc=False, eq=False):
         if error is None:
             return len(self.body)
         return len(self.body) + len(error.type.encode()) + len(error.message.encode())
+
+    @property
+    def data_bytes(self) -> int:
+        size = len(self.body)
+        if self.key is not None:
+            size += 100 + text_bytes(self.key)
+        if self.dead_letter is not None:
+            size += 100 + text_bytes(self.dead_letter.tube)
+        if self.history is not None:
+            size += error_bytes(self.history.last_error) + text_bytes(self.history.came_from)
+        return size
 
     @property
     def has_live_key(self) -> bool:
@@ -261,10 +283,12 @@ class Tube:
     """
 
     URGENT_BELOW: ClassVar[int] = 1024
+    counts_as: ClassVar[str] = "tubes"
 
     name: str
     number: int
     jobs: InitVar[dict[int, Job]]
+    principal: str = ""
     total: int = 0
     deletes: int = 0
     pauses: int = 0
@@ -282,6 +306,10 @@ class Tube:
     def __post_init__(self, jobs: dict[int, Job]) -> None:
         self.queues = tuple(JobQueue(jobs) for _ in STATES)
         self.ready, self.delayed = self.queues[READY], self.queues[DELAYED]
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     @property
     def is_available(self) -> bool:

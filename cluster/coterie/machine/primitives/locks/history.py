@@ -38,18 +38,26 @@ class GrantHistory:
 
     def __init__(self) -> None:
         self.start_ms = 0
-        self._classes = tuple(deque[Row](maxlen=GRANTS_KEPT_MAX) for _ in LENGTHS_MS)
+        self._classes = tuple(deque[Row | None](maxlen=GRANTS_KEPT_MAX) for _ in LENGTHS_MS)
 
     def __iter__(self) -> Iterator[Row]:
-        return chain(*self._classes)
+        return filter(None, chain(*self._classes))
 
-    def add(self, row: Row, held_ms: int) -> None:
-        """Add a grant, and forget the oldest one of its class if that is full."""
-        self._classes[bisect_right(LENGTHS_MS, held_ms) - 1].append(row)
+    def add(self, row: Row, held_ms: int, size: int = 0) -> None:
+        """Add a grant, and forget the oldest one of its class if that is full.
+
+        Args:
+            size: bytes of its texts. It takes a further place for each 128, which limits the memory.
+        """
+        rows = self._classes[bisect_right(LENGTHS_MS, held_ms) - 1]
+        if size >= 128:
+            rows += [None] * (size // 128)
+        rows.append(row)
 
     def coverage(self) -> list[HistoryCoverage]:
         """Return since when no grant is missing, by minimum length."""
         starts = [
-            rows[0][3] if len(rows) == rows.maxlen else self.start_ms for rows in self._classes
+            next(filter(None, rows))[3] if len(rows) == rows.maxlen else self.start_ms
+            for rows in self._classes
         ]
         return [HistoryCoverage(ms, max(starts[at:])) for at, ms in enumerate(LENGTHS_MS)]

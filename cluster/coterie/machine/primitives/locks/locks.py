@@ -162,8 +162,8 @@ class Locks(Primitive):
             return table.grant(lock, session, name, shared, command.note)
         if command.wait_ms <= 0:
             return refusal
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         entry = None if lock.entries is None else lock.entries.get(session.id)
         if entry is None:
             if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
@@ -405,6 +405,7 @@ class Locks(Primitive):
             name, newest, is_alone = record.name, record.token, not record.shared
             restoring.own(record.session, (KIND, record.name, ""), record.token)
             lock.holders[record.token] = _GRANT.load(record)
+            restoring.session(record.session).count("locks", 1, record.note)
 
     def _dump_entries(self) -> WeightedRows:
         for _, lock in self:

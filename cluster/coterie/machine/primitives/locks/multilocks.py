@@ -56,7 +56,9 @@ class _MultiRecord(Record):
     since_ms: int
 
 
-_ENTRY = Layout(_MultiRecord, MultiLockWait, derived=("name", "locks", "is_queued", "parked"))
+_ENTRY = Layout(
+    _MultiRecord, MultiLockWait, derived=("name", "locks", "principal", "is_queued", "parked")
+)
 
 
 class MultiLocks:
@@ -100,8 +102,8 @@ class MultiLocks:
         )
         if command.wait_ms <= 0 or upgrades:
             return self._refusal(session.id, blocked, rank)
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         if entry is None:
             if (refusal := self._check_queue_limits(session, wants)) is not None:
                 return refusal
@@ -109,7 +111,13 @@ class MultiLocks:
                 (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
             )
             entry = MultiLockWait(
-                locks[0][0], session.id, arrival, since_ms, command.priority, locks
+                locks[0][0],
+                session.id,
+                arrival,
+                since_ms,
+                command.priority,
+                locks,
+                session.principal,
             )
             self._enter(entry)
         return core.park(entry, command.wait_ms)
@@ -227,7 +235,7 @@ class MultiLocks:
             return True
         return rank_of(lock, *rank) == 0 and _fits(lock, session.id, shared)
 
-    def _check_limits(self, session: Session, wants: Wants) -> QueueFull | None:
+    def _check_limits(self, session: Session, wants: Wants) -> Refusal | None:
         core, table = self._core, self._table
         new = sum((KIND, name, "") not in session.owned for name, _ in wants)
         if session.size + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
@@ -272,11 +280,14 @@ class MultiLocks:
     def _enter(self, entry: MultiLockWait) -> None:
         self._queued.setdefault(entry.session, {})[entry.wants] = entry
         entry.is_queued = True
+        # It keeps its locks in the table, even those that are free.
+        self._core.accounts.change(entry.principal, "locks", len(entry.locks), 0)
         for _, _, lock in entry.locks:
             self._table.enter(lock, entry)
 
     def _remove(self, entry: MultiLockWait) -> None:
         entry.is_queued = False
+        self._core.accounts.change(entry.principal, "locks", -len(entry.locks), 0)
         of_session = self._queued[entry.session]
         del of_session[entry.wants]
         if not of_session:
@@ -302,7 +313,8 @@ class MultiLocks:
             locks = tuple(
                 (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
             )
-            entry = _ENTRY.load(record, name=locks[0][0], locks=locks)
+            principal = restoring.session(record.session).principal
+            entry = _ENTRY.load(record, name=locks[0][0], locks=locks, principal=principal)
             entries.append(entry)
             restoring.add_wait(entry)
         # The entries of a session are served in order of arrival.

@@ -17,6 +17,7 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.names import Names
 from coterie.machine.kernel.primitive import Grant
 from coterie.machine.kernel.sessions import Session
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry, put_in_order
 from coterie.machine.primitives.locks.history import GrantHistory, Row
 
@@ -52,6 +53,7 @@ class MultiLockWait(QueueEntry):
 
     Attributes:
         locks: (name, shared, lock), by name. `name` is the first one.
+        principal: of its session.
         is_queued: it is in the queues.
     """
 
@@ -60,6 +62,7 @@ class MultiLockWait(QueueEntry):
     session: str
     priority: int
     locks: tuple[tuple[str, bool, Lock], ...]
+    principal: str
     is_queued: bool = False
 
     @property
@@ -148,6 +151,8 @@ class LockTable:
         token = core.tokens.next()
         lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note, core.wall_ms)
         session.add_grant((KIND, name, ""), token)
+        if session.principal:
+            session.count("locks", 1, note)
         core.events.append(Event("granted", KIND, name, session.id, token))
         if lock.multis is not None and session.id in lock.multis:
             # These requests may be complete now, even if they are not the first in this queue.
@@ -172,7 +177,11 @@ class LockTable:
         """Move a grant to the history."""
         core, grant = self._core, lock.holders.pop(token)
         row = self.row(lock.name, grant, session, core.wall_ms, why)
-        self.history.add(row, core.now_ms - grant.since_ms)
+        size = 0
+        if session.principal:
+            session.count("locks", -1, grant.note)
+            size = text_bytes(lock.name, session.name, grant.note)
+        self.history.add(row, core.now_ms - grant.since_ms, size)
 
     def row(
         self, name: str, grant: LockGrant, session: Session, to_ms: int, why: GrantEnd | None

@@ -30,6 +30,7 @@ from coterie.api.tasks import (
 )
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import Owned
+from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
 KIND = "task"
@@ -114,6 +115,9 @@ class Run:
         attempts, failures: number of grants, and of those that failed.
     """
 
+    counts_as: ClassVar[str] = "runs"
+    data_bytes: ClassVar[int] = 0
+
     task: Task
     number: int
     slot_ms: int | None
@@ -124,6 +128,10 @@ class Run:
     deadline_ms: int = DISARMED
     attempts: int = 0
     failures: int = 0
+
+    @property
+    def principal(self) -> str:
+        return self.task.principal
 
     @property
     def due_ms(self) -> int | None:
@@ -147,18 +155,27 @@ class Task:
         max_failures: failed attempts after which a run is given up; 0: no limit.
         last_error: error of the last failed attempt.
         last_run: the last attempt that ended while it had a schedule.
+        principal: that has put it last.
     """
+
+    counts_as: ClassVar[str] = "tasks"
 
     pool: Pool
     id: str
     data: bytes | None
     is_text: bool | None
+    principal: str = ""
     is_renewed: bool = False
     max_failures: int = 0
     last_error: LastError | None = None
     last_run: LastRun | None = None
     runs: list[Run] = field(default_factory=list)
     timing: TaskTiming | None = None
+
+    @property
+    def data_bytes(self) -> int:
+        size = text_bytes(self.id) + len(self.data or b"") + error_bytes(self.last_error)
+        return size if self.timing is None else size + 1_200
 
     @property
     def wanted(self) -> SlotRequest:
@@ -199,14 +216,23 @@ class PoolWorker:
         held: runs by number, in order of grant.
         limit: maximum number of runs held, from its last request; None: its share.
         only: ids of the tasks that it can do; None: all.
+        principal: of its session.
     """
+
+    counts_as: ClassVar[str] = "workers"
 
     session: str
     token: int
     since_ms: int
+    principal: str = ""
     limit: int | None = None
     held: dict[int, Run] = field(default_factory=dict)
     only: dict[str, None] | None = None
+
+    @property
+    def data_bytes(self) -> int:
+        """Its ids, also in the tables of the pool while it waits."""
+        return 0 if self.only is None else 200 * len(self.only) + text_bytes(*self.only)
 
     def can_do(self, run: Run) -> bool:
         """Return whether the worker can do the task of a run."""
@@ -234,7 +260,10 @@ class Pool:
         fresh: numbers of runs that became free since waiting workers were served, sorted.
     """
 
+    counts_as: ClassVar[str] = "pools"
+
     name: str
+    principal: str = ""
     cap: int = 0
     give_back: bool = False
     last_number: int = 0
@@ -251,6 +280,10 @@ class Pool:
     entries: dict[str, WorkerQueueEntry] = field(default_factory=dict)
     awaited: dict[str | None, list[tuple[int, WorkerQueueEntry]]] = field(default_factory=dict)
     fresh: SortedList[int] = field(default_factory=SortedList)
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     def may_name(self, worker: PoolWorker | None, only: Collection[str] | None) -> bool:
         """Return whether the `only` of a worker is within the limit of the pool."""

@@ -26,10 +26,13 @@ from coterie.machine.primitives.tasks.store import TaskStore
 
 
 class _PoolRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     cap: int
     give_back: bool
     last_number: int
+    principal: str = ""
 
 
 class _WorkerRecord(Record):
@@ -42,7 +45,7 @@ class _WorkerRecord(Record):
 
 
 class _TaskRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"last_run": 2}
+    newer: ClassVar[Mapping[str, int]] = {"last_run": 2, "principal": 2}
 
     pool: str
     id: str
@@ -52,6 +55,7 @@ class _TaskRecord(Record):
     max_failures: int
     last_error: LastError | None
     last_run: LastRun | None = None
+    principal: str = ""
 
 
 class _TimingRecord(Record):
@@ -123,7 +127,7 @@ _POOL = Layout(
         "fresh",
     ),
 )
-_WORKER = Layout(_WorkerRecord, PoolWorker, derived=("held",))
+_WORKER = Layout(_WorkerRecord, PoolWorker, derived=("principal", "held"))
 _TASK = Layout(_TaskRecord, Task, derived=("runs", "timing"))
 _TIMING = Layout(_TimingRecord, TaskTiming, derived=("slot",))
 _RUN = Layout(_RunRecord, Run, derived=("task", "deadline_ms"))
@@ -158,7 +162,8 @@ class _Rows:
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
         for record in in_order(records, "pools", "name"):
             must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
-            self._pools[record.name] = _POOL.load(record)
+            pool = self._pools[record.name] = _POOL.load(record)
+            self._core.accounts.add(pool)
 
     def dump_workers(self) -> WeightedRows:
         for pool in self._pools.values():
@@ -172,9 +177,11 @@ class _Rows:
             pool = self._pools[record.pool]
             must(record.session not in pool.workers, "a session works in a pool twice")
             restoring.own(record.session, (KIND, pool.name, ""), record.token)
-            worker = _WORKER.load(record, only=None)
+            principal = restoring.session(record.session).principal
+            worker = _WORKER.load(record, principal=principal, only=None)
             pool.workers[record.session] = worker
             pool.set_only(worker, record.only)
+            self._core.accounts.add(worker)
             self._store.workers += 1
 
     def dump_tasks(self) -> WeightedRows:
@@ -250,6 +257,7 @@ class _Rows:
             run = _RUN.load(record, task=task)
             task.runs.append(run)
             pool.runs[run.number] = run
+            self._core.accounts.add(run)
             must(not run.failures > run.attempts, "more attempts failed than there were")
             pool.counts[run.state] += 1
             self._store.runs.failed += run.state == FAILED
@@ -280,6 +288,7 @@ class _Rows:
             pool.free.update(run.number for run in pool.runs.values() if run.state == FREE)
             for task in pool.tasks.values():
                 _check(task)
+                self._core.accounts.add(task)
 
     def dump_stops(self) -> WeightedRows:
         for stop in self._store.runs.stopping:

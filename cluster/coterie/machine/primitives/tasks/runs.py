@@ -35,6 +35,7 @@ class Runs:
         pool.runs[run.number] = run
         pool.counts[run.state] += 1
         task.runs.append(run)
+        self._core.accounts.add(run)
         self.offer(run, manual=manual)
 
     def offer(self, run: Run, *, manual: bool = False) -> None:
@@ -95,6 +96,7 @@ class Runs:
         pool.counts[BLOCKED] -= 1
         del pool.runs[run.number]
         task.runs.remove(run)
+        self._core.accounts.remove(run)
 
     # Workers and their runs.
 
@@ -182,8 +184,10 @@ class Runs:
     def _fail(self, run: Run, failure: Failure, session: Session, final: bool) -> bool:
         """Count a failed attempt. Return True if the run is given up."""
         task, core = run.task, self._core
+        failure = core.accounts.storable(task.principal, failure)
         worker = failure.worker or session.name or session.id
-        task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
+        with core.accounts.changing(task):
+            task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
         if task.timing is not None and task.last_run is not None:
             task.last_run = task.last_run._replace(result="failed")
         if task.is_renewed:

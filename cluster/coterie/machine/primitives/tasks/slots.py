@@ -173,7 +173,8 @@ class Slots:
         for run in [run for run in task.runs if run.state == FAILED]:
             self._runs.end(run, "replaced")
         overlap = timing.schedule.overlap
-        if not task.runs or (overlap == ALLOW and len(task.runs) < RUNS_PER_TASK_MAX):
+        may_overlap = overlap == ALLOW and len(task.runs) < RUNS_PER_TASK_MAX
+        if not task.runs or (may_overlap and not self._core.no_room("runs", 1, task.principal)):
             self._start(task, timing, slot_ms)
             return "started"
         if overlap == BUFFER and timing.buffered_ms is None:

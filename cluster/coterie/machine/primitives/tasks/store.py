@@ -39,8 +39,9 @@ class TaskStore:
         removed = self.keep_only(pool, {})
         for worker in pool.workers.values():
             self._core.holder(worker.session).remove_grant((KIND, pool.name, ""))
+            self._core.accounts.remove(worker)
         self.workers -= len(pool.workers)
-        del self.pools[pool.name]
+        self._core.accounts.remove(self.pools.pop(pool.name))
         return removed
 
     # Tasks.
@@ -49,16 +50,28 @@ class TaskStore:
         """Add tasks that the pool does not have."""
         pool.ids.update(new.id for new in tasks)
         for new in tasks:
-            task = pool.tasks[new.id] = Task(pool, new.id, new.data, new.is_text)
+            task = pool.tasks[new.id] = Task(
+                pool, new.id, new.data, new.is_text, self._core.principal
+            )
             task.max_failures = new.max_failures
             if new.schedule is None:
                 self.runs.add(task, None)
             else:
                 self.slots.schedule(task, new.schedule, bool(new.paused))
+            self._core.accounts.add(task)
         self.tasks += len(tasks)
 
     def update(self, task: Task, new: NewTask) -> bool:
-        """Update a task. Return False if nothing has changed."""
+        """Update a task for the current principal. Return False if nothing has changed."""
+        core = self._core
+        if not task.principal and not core.principal:
+            return self._update(task, new)
+        with core.accounts.changing(task):
+            with core.accounts.changing(*task.runs):
+                task.principal = core.principal
+            return self._update(task, new)
+
+    def _update(self, task: Task, new: NewTask) -> bool:
         timing = task.timing
         is_new = task.data != new.data or (new.data is not None and task.is_text != new.is_text)
         retried = (FAILED, DELAYED) if is_new else (FAILED,)
@@ -109,16 +122,17 @@ class TaskStore:
 
         The tables are built again from the remaining tasks, which is much faster than removing many.
         """
-        before = pool.tasks
+        before, accounts = pool.tasks, self._core.accounts
         kept, busy, scheduled = {}, [], []
         for id, task in before.items():
             if id in ids:
                 kept[id] = task
                 continue
+            accounts.remove(task)
             if task.timing is not None:
                 scheduled.append(task)
             if len(task.runs) == 1 and task.runs[0].state == FREE:
-                del pool.runs[task.runs.pop().number]
+                accounts.remove(pool.runs.pop(task.runs.pop().number))
             elif task.runs:
                 busy.append(id)
         for id in sorted(busy):
@@ -132,6 +146,7 @@ class TaskStore:
 
     def remove(self, task: Task) -> None:
         """Remove a task. Its holders must stop it."""
+        self._core.accounts.remove(task)
         self.runs.revoke(task)
         if task.timing is not None:
             self.slots.unschedule(task)
@@ -145,7 +160,10 @@ class TaskStore:
         """Add a worker to a pool."""
         core = self._core
         token = core.tokens.next()
-        worker = pool.workers[session.id] = PoolWorker(session.id, token, core.now_ms)
+        worker = pool.workers[session.id] = PoolWorker(
+            session.id, token, core.now_ms, session.principal
+        )
+        core.accounts.add(worker)
         self.workers += 1
         session.add_grant((KIND, pool.name, ""), token)
         core.events.append(Event("joined", KIND, pool.name, session.id, token))
@@ -153,6 +171,7 @@ class TaskStore:
 
     def leave(self, pool: Pool, worker: PoolWorker) -> None:
         """Remove a worker that holds nothing from a pool."""
+        self._core.accounts.remove(worker)
         pool.set_only(worker, None)
         del pool.workers[worker.session]
         self.workers -= 1

@@ -130,7 +130,8 @@ class Tasks(WallTimePrimitive):
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
         if pool is None:
-            pool = self.pools[command.pool] = Pool(command.pool)
+            pool = self.pools[command.pool] = Pool(command.pool, self._core.principal)
+            self._core.accounts.add(pool)
         if command.cap is not None:
             pool.cap = command.cap
         if command.give_back is not None:
@@ -202,8 +203,8 @@ class Tasks(WallTimePrimitive):
         only = command.only if entry is None else entry.only
         wants = command.wait_ms > 0 and command.limit != 0
         parks = wants and not holds and not pool.has_work_for(only)
-        if parks and core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if parks and (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         more = (worker is None) + (parks and entry is None)
         if more and session.size + more > limits.OWNED_PER_SESSION_MAX:
             return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
@@ -211,10 +212,15 @@ class Tasks(WallTimePrimitive):
             return QueueFull("workers of a pool", limits.WORKERS_PER_POOL_MAX)
         if not pool.may_name(worker, only):
             return QueueFull("tasks named by workers of a pool", limits.TASKS_NAMED_PER_POOL_MAX)
+        # This renews the session, so a worker is refused only if it names further tasks.
+        is_new = worker is None or any(id not in (worker.only or ()) for id in only or ())
+        if is_new and (no_room := core.no_room("workers", 1, core.limited)) is not None:
+            return no_room
         if worker is None:
             worker = self.store.join(pool, session)
         if entry is None:
-            pool.set_only(worker, only)
+            with core.accounts.changing(worker):
+                pool.set_only(worker, only)
             worker.limit = command.limit
         session.renew(core.now_ms)
         if parks:
@@ -470,7 +476,7 @@ class Tasks(WallTimePrimitive):
             return PoolNotFound(command.pool)
         return pool
 
-    def _refuse_put(self, command: PutTasks) -> QueueFull | None:
+    def _refuse_put(self, command: PutTasks) -> Refusal | None:
         """Return the limit that these tasks would exceed, or None."""
         pool, named = self.pools.get(command.pool), {new.id for new in command.tasks}
         headroom = self._core.headroom
@@ -486,9 +492,10 @@ class Tasks(WallTimePrimitive):
         removed = known - kept if command.replace else 0
         if fresh and known - removed + fresh + headroom - 1 > limits.TASKS_PER_POOL_MAX:
             return QueueFull("tasks of a pool", limits.TASKS_PER_POOL_MAX)
-        if fresh and self.store.tasks - removed + fresh * headroom > limits.TASKS_MAX:
-            return QueueFull("tasks", limits.TASKS_MAX)
-        return None
+        if not fresh:
+            return None
+        more = fresh * headroom - removed
+        return self._core.too_many("tasks", "tasks", limits.TASKS_MAX, self.store.tasks, more)
 
     def _refuse_each(self, command: FinishTasks | ReleaseTasks) -> Refusal | None:
         """Return why an atomic batch refuses the command. Outside of one, tasks are refused one by one."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import ClassVar
 
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
@@ -25,13 +26,18 @@ from coterie.machine.primitives.tickets.resources import (
 
 
 class _ResourceRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     name: str
     is_lock: bool
     deadline_ms: int
     sweep: int
+    principal: str = ""
 
 
 class _TicketRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+
     resource: str
     name: str
     order: int
@@ -42,6 +48,7 @@ class _TicketRecord(Record):
     is_text: bool | None
     is_orphan: bool
     previous_issues: tuple[Offer, ...]
+    principal: str = ""
 
 
 class _ClaimRecord(Record):
@@ -100,13 +107,14 @@ class _Rows:
     def dump_resources(self) -> WeightedRows:
         """Yield the resources that cannot be derived from their tickets and waiters."""
         for _, resource in self.resources:
-            if resource.is_lock or resource.is_swept:
+            if resource.is_lock or resource.is_swept or resource.principal:
                 yield 1, _RESOURCE.dump(resource)
 
     def load_resources(self, records: Iterable[_ResourceRecord], restoring: Restoring) -> None:
         sweeps = {0}
         for record in in_order(records, "resources", "name"):
-            resource = self.resources.names[record.name] = _RESOURCE.load(record)
+            resource = _RESOURCE.load(record)
+            self.resources.store(resource)
             if record.deadline_ms != DISARMED:
                 must(record.deadline_ms >= 0, "a sweep has a negative deadline")
                 must(record.sweep not in sweeps, "two sweeps have the same order")

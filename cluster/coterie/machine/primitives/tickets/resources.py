@@ -11,7 +11,9 @@ from typing import ClassVar, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedDict
 
+from coterie.machine.kernel.accounts import Accounts
 from coterie.machine.kernel.deadlines import DISARMED
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
 KIND = "ticket"
@@ -51,7 +53,10 @@ class Ticket:
             when its revoked claim ends.
         previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
+        principal: of its issuer. The previous issues count for it, too.
     """
+
+    counts_as: ClassVar[str] = "tickets"
 
     name: str
     order: int
@@ -60,9 +65,15 @@ class Ticket:
     since_ms: int
     data: bytes | None
     is_text: bool | None
+    principal: str = ""
     is_orphan: bool = False
     previous_issues: tuple[Offer, ...] = ()
     claim: Claim | None = None
+
+    @property
+    def data_bytes(self) -> int:
+        previous = self.previous_issues
+        return size(self.data) + sizes(previous) + 100 * len(previous)
 
 
 @dataclass(slots=True, eq=False)
@@ -106,7 +117,10 @@ class Resource:
         shared: entries that repeated claims share, by session and requested ticket.
     """
 
+    counts_as: ClassVar[str] = "resources"
+
     name: str
+    principal: str = ""
     is_lock: bool = False
     deadline_ms: int = DISARMED
     sweep: int = 0
@@ -119,6 +133,10 @@ class Resource:
     queue: Queue = field(default_factory=list)
     by_ticket: dict[str | None, Queue] = field(default_factory=dict)
     shared: dict[tuple[str, str | None], ClaimQueueEntry] = field(default_factory=dict)
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name)
 
     @property
     def is_swept(self) -> bool:
@@ -177,7 +195,8 @@ class Resources:
         data_bytes: total size of the data of all tickets.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
         self.names: dict[str, Resource] = SortedDict()
         self.tickets = 0
         self.claims = 0
@@ -195,17 +214,23 @@ class Resources:
         """Return the resource with this name, or None."""
         return self.names.get(name)
 
-    def ensure(self, name: str) -> Resource:
+    def ensure(self, name: str, principal: str = "") -> Resource:
         """Return a resource; create it if necessary. The caller adds a ticket or a claim."""
         resource = self.names.get(name)
         if resource is None:
-            resource = self.names[name] = Resource(name)
+            resource = Resource(name, principal)
+            self.store(resource)
         return resource
+
+    def store(self, resource: Resource) -> None:
+        """Add a new resource."""
+        self.names[resource.name] = resource
+        self._accounts.add(resource)
 
     def forget_if_empty(self, resource: Resource) -> None:
         """Delete a resource without tickets and waiters, unless a sweep is scheduled."""
         if not resource.tickets and not resource.queue and not resource.is_swept:
-            del self.names[resource.name]
+            self._accounts.remove(self.names.pop(resource.name))
 
     def add(self, resource: Resource, ticket: Ticket) -> None:
         """Add a ticket that is newer than all others of its resource."""
@@ -213,6 +238,7 @@ class Resources:
         if ticket.is_orphan:
             resource.orphans[ticket.name] = ticket
         self.tickets += 1
+        self._accounts.add(ticket)
         self.data_bytes += size(ticket.data) + sizes(ticket.previous_issues)
 
     def drop(self, resource: Resource, ticket: Ticket) -> None:
@@ -221,6 +247,7 @@ class Resources:
         del resource.tickets[ticket.name]
         resource.orphans.pop(ticket.name, None)
         self.tickets -= 1
+        self._accounts.remove(ticket)
         self.data_bytes -= size(ticket.data) + sizes(ticket.previous_issues)
 
     def change(
@@ -229,12 +256,15 @@ class Resources:
         data: bytes | None,
         is_text: bool | None,
         previous_issues: tuple[Offer, ...],
+        principal: str,
     ) -> None:
-        """Change the data of a ticket, and its previous issues."""
+        """Change the data of a ticket, its previous issues, and the principal for which they count."""
         self.data_bytes += (
             size(data) + sizes(previous_issues) - size(ticket.data) - sizes(ticket.previous_issues)
         )
-        ticket.data, ticket.is_text, ticket.previous_issues = data, is_text, previous_issues
+        with self._accounts.changing(ticket):
+            ticket.data, ticket.is_text, ticket.previous_issues = data, is_text, previous_issues
+            ticket.principal = principal
 
     def hold(self, resource: Resource, ticket: Ticket, claim: Claim) -> None:
         """Add a claim that is newer than all others of the resource."""

@@ -27,7 +27,7 @@ class TicketStore(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.resources = Resources()
+        self.resources = Resources(core.accounts)
 
     def _session(self, session: str) -> Session:
         return self._core.holder(session)
@@ -48,7 +48,9 @@ class TicketStore(Primitive):
     ) -> Ticket:
         """Issue a new ticket."""
         token = self._core.tokens.next()
-        ticket = Ticket(name, token, session.id, token, self._core.now_ms, data, is_text)
+        ticket = Ticket(
+            name, token, session.id, token, self._core.now_ms, data, is_text, session.principal
+        )
         self.resources.add(resource, ticket)
         self._freed(resource, ticket)
         session.add_grant(owned(resource, ISSUED, ticket), token)
@@ -95,7 +97,7 @@ class TicketStore(Primitive):
             # Clients of ticketd lose their claims at once, and do not release them.
             if core.level >= 2 and claimant is not None and not claimant.sweep_ms:
                 resource.orphan(ticket)
-                self.resources.change(ticket, ticket.data, ticket.is_text, ())
+                self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
                 core.revoke(self._grant_of(resource, ticket), "the ticket has ended")
                 return claim.session
             claimant = core.sessions.owner(claim.session)

@@ -52,13 +52,14 @@ class TicketdStore(TicketStore):
         if (refusal := self._refuse_lock(command)) is not None:
             return refusal
         name, session = command.name, self._session(command.session)
-        resource = self.resources.ensure(name)
+        resource = self.resources.ensure(name, self._core.principal)
         resource.is_lock = True
         ticket = resource.tickets.get(name)
         is_new = ticket is None
         if ticket is None:
             ticket = self._create(resource, name, session, b"", False)
         elif ticket.is_orphan:
+            self.resources.change(ticket, b"", False, (), session.principal)
             self._take_over(resource, ticket, session)
         return TicketIssued(name, name, session.id, ticket.token, is_new, None, None)
 

@@ -100,7 +100,7 @@ class Tickets(TicketdStore):
         session = self._session(command.session)
         if command.refresh:
             session.renew(core.now_ms)
-        resource = self.resources.ensure(name)
+        resource = self.resources.ensure(name, core.principal)
         ticket = resource.tickets.get(command.ticket)
         taken_from = None
         is_new = ticket is None
@@ -110,7 +110,8 @@ class Tickets(TicketdStore):
             changed = (ticket.data, ticket.is_text) != (data, is_text)
             if ticket.issuer != session.id and not ticket.is_orphan:
                 taken_from = ticket.issuer
-            self.resources.change(ticket, data, is_text, self._previous_issues(ticket, session.id))
+            previous = self._previous_issues(ticket, session.id)
+            self.resources.change(ticket, data, is_text, previous, session.principal)
             if taken_from is not None or ticket.is_orphan:
                 self._take_over(resource, ticket, session)
             elif changed:
@@ -157,13 +158,13 @@ class Tickets(TicketdStore):
         entry = _shared_entry(resource, command)
         if command.wait_ms <= 0:
             return self._none_free(resource, session.id, name, wanted, entry)
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         if entry is None:
             if resource is None:
                 if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
                     return refusal
-                resource = self.resources.ensure(name)
+                resource = self.resources.ensure(name, core.principal)
             if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
                 return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
             entry = ClaimQueueEntry(name, session.id, arrival, since_ms, wanted, command.another)
@@ -338,8 +339,8 @@ class Tickets(TicketdStore):
             return refusal
         spare = core.headroom - 1
         if resource is None:
-            if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
-                return refusal
+            if (full := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
+                return full
         elif ticket is None and len(resource.tickets) >= limits.TICKETS_PER_RESOURCE_MAX:
             return QueueFull("tickets of a resource", limits.TICKETS_PER_RESOURCE_MAX)
         grown = size(command.data)
@@ -348,10 +349,11 @@ class Tickets(TicketdStore):
                 ticket.previous_issues
             )
             grown -= size(ticket.data)
-        most = limits.TICKET_DATA_BYTES_TOTAL_MAX - spare * limits.TICKET_DATA_BYTES_MAX
-        if grown > 0 and self.resources.data_bytes + grown > most:
-            return QueueFull("bytes of ticket data", limits.TICKET_DATA_BYTES_TOTAL_MAX)
-        return None
+        if grown <= 0:
+            return None
+        limit, total = limits.TICKET_DATA_BYTES_TOTAL_MAX, self.resources.data_bytes
+        more = grown + spare * limits.TICKET_DATA_BYTES_MAX
+        return core.too_large("tickets", "bytes of ticket data", limit, total, more)
 
     def _refuse_revoke(self, command: RevokeTicket) -> Refusal | None:
         session = self._core.sessions.get(command.session)
@@ -439,7 +441,11 @@ class Tickets(TicketdStore):
             if session is None or core.check_session_limit(session) is not None:
                 continue
             self.resources.change(
-                ticket, former.data, former.is_text, ticket.previous_issues[:index]
+                ticket,
+                former.data,
+                former.is_text,
+                ticket.previous_issues[:index],
+                session.principal,
             )
             self._assign(resource, ticket, session, "returned")
             return True

@@ -1,0 +1,207 @@
+"""Accounts: how many objects each principal has in the state, and how much memory they need.
+
+An object that a client creates stores its principal, or belongs to a session, which does. The totals are not
+in snapshots: loaders add their objects again. Objects without a principal are not counted, so accounts cost
+nothing while access control is off.
+
+The *pool* is the memory that principals share, by the rule of `shares.py`. It follows from measurements of the
+nodes (`node/capacity.py`), so the leader writes it into each log entry. Nodes also check the rule before the log,
+but only the state machine knows the effect of all earlier requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import ClassVar, Final, NamedTuple, Protocol
+
+from coterie.api import limits
+from coterie.api.batch import Batch
+from coterie.api.failures import Failure
+from coterie.api.schema.base import DATA_MEMORY_MAX, Command, MemoryShareUsed
+from coterie.machine.kernel.outcomes import RequestMemory
+from coterie.shares import EVERYBODY, ROOT, share
+
+OBJECT_BYTES: Final[Mapping[str, int]] = {
+    "sessions": 800,
+    "grants": 300,
+    "waits": 1_300,
+    "positions": 600,
+    "locks": 600,
+    "semaphores": 450,
+    "units": 250,
+    "barriers": 800,
+    "resources": 1_300,
+    "tickets": 350,
+    "fifos": 1_900,
+    "fifo tickets": 450,
+    "rooms": 1_200,
+    "tubes": 2_000,
+    "jobs": 450,
+    "reservations": 300,
+    "pools": 2_000,
+    "tasks": 350,
+    "runs": 250,
+    "workers": 400,
+}
+"""Memory of an object without its texts and data, by kind. Changing a value changes the effect of entries.
+
+A grant counts for its session under "grants", and with the part that its primitive stores, such as "locks".
+"""
+
+
+class Counted(Protocol):
+    """An object that counts for a principal."""
+
+    counts_as: ClassVar[str]
+
+    @property
+    def principal(self) -> str:
+        """Its owner; empty if it was created while access control was off."""
+
+    @property
+    def data_bytes(self) -> int:
+        """Its memory beyond `OBJECT_BYTES`. It may change only within `Accounts.changing`."""
+
+
+class MemoryUse(NamedTuple):
+    """The bytes that a principal uses, and how many it may use now."""
+
+    used: int
+    limit: int
+
+
+class Account:
+    """The objects of one principal.
+
+    Attributes:
+        total: their memory in bytes.
+        numbers, data_bytes: by kind.
+    """
+
+    __slots__ = ("data_bytes", "numbers", "total")
+
+    def __init__(self) -> None:
+        self.total = 0
+        self.numbers = dict.fromkeys(OBJECT_BYTES, 0)
+        self.data_bytes = dict.fromkeys(OBJECT_BYTES, 0)
+
+
+_EMPTY: Final = Account()
+
+
+class Accounts:
+    """The accounts of all principals that have objects.
+
+    Attributes:
+        total: bytes of all accounts.
+        pool: in the current entry, in bytes; 0 if there is no limit.
+    """
+
+    __slots__ = ("_requests", "by_principal", "pool", "total")
+
+    def __init__(self, requests: RequestMemory) -> None:
+        self._requests = requests
+        self.by_principal: dict[str, Account] = {}
+        self.total = 0
+        self.pool = 0
+
+    def of(self, principal: str) -> Account:
+        """Return the account of a principal, for reading."""
+        return self.by_principal.get(principal, _EMPTY)
+
+    def change(self, principal: str, kind: str, number: int, data_bytes: int) -> None:
+        """Count objects of a kind. Both numbers are negative for objects that are removed."""
+        account = self.by_principal.get(principal)
+        if account is None:
+            if not principal:
+                return
+            account = self.by_principal[principal] = Account()
+        size = number * OBJECT_BYTES[kind] + data_bytes
+        account.numbers[kind] += number
+        account.data_bytes[kind] += data_bytes
+        account.total += size
+        self.total += size
+        if not account.total:
+            del self.by_principal[principal]
+
+    def add(self, counted: Counted, sign: int = 1) -> None:
+        """Count a new object."""
+        if principal := counted.principal:
+            self.change(principal, counted.counts_as, sign, sign * counted.data_bytes)
+
+    def remove(self, counted: Counted) -> None:
+        """Stop counting an object."""
+        self.add(counted, -1)
+
+    @contextmanager
+    def changing(self, *objects: Counted) -> Iterator[None]:
+        """Count objects again after a block that changes their size or their principal."""
+        for counted in objects:
+            self.remove(counted)
+        yield
+        for counted in objects:
+            self.add(counted)
+
+    # The rule.
+
+    @property
+    def pool_used(self) -> int:
+        """Bytes of the pool that are in use. Idempotency-Keys use it too, but count in no account."""
+        return self.total + self._requests.key_memory
+
+    def uses(self, principals: Iterable[str], pool: int) -> dict[str, MemoryUse]:
+        """Return the use of these principals; without any, of all that have objects.
+
+        Root has no share, so its limit includes all that is free.
+        """
+        found, free = {}, pool - self.pool_used
+        for principal in principals or self.by_principal:
+            used = self.of(principal).total
+            limit = used + free if principal in {EVERYBODY, ROOT} else share(used, free)
+            found[principal] = MemoryUse(used, max(0, limit))
+        return found
+
+    def refusal(self, principal: str, command: Command, pool: int) -> MemoryShareUsed | None:
+        """Return the refusal if a command adds objects for which its principal has no room."""
+        if type(command) is not Batch:
+            if not command.adds:
+                return None
+            is_data = command.memory_max <= DATA_MEMORY_MAX
+            return self.refusal_to_add(principal, command.adds, command.added, pool, is_data)
+        adding = [one for one in command.commands if one.adds]
+        number = sum(one.added for one in adding)
+        for kind, memory_max in dict.fromkeys((one.adds, one.memory_max) for one in adding):
+            is_data = memory_max <= DATA_MEMORY_MAX
+            if (refusal := self.refusal_to_add(principal, kind, number, pool, is_data)) is not None:
+                return refusal
+        return None
+
+    def refusal_to_add(
+        self, principal: str, kind: str, number: int, pool: int, is_data: bool = False
+    ) -> MemoryShareUsed | None:
+        """Return the refusal if a principal has no room for a number of objects.
+
+        Args:
+            is_data: they are refused as soon as the principal has its share. Of each other kind, it can
+                always have a few, so that it can still open a session and reserve its jobs.
+        """
+        account, more = self.by_principal.get(principal, _EMPTY), number * OBJECT_BYTES[kind]
+        limit = share(account.total, pool - self.total - self._requests.key_memory)
+        if account.total + more <= limit or not pool or principal in {EVERYBODY, ROOT}:
+            return None
+        if not is_data:
+            used = account.numbers[kind] * OBJECT_BYTES[kind] + account.data_bytes[kind]
+            allowance = max(pool // limits.ALLOWANCE_PART[2], limits.ALLOWANCE_BYTES_MIN[2])
+            if used + more <= allowance:
+                return None
+        return MemoryShareUsed(principal, account.total, max(0, limit))
+
+    def storable(self, principal: str, failure: Failure) -> Failure:
+        """Return the error of a job or a task; only its type if the principal has its share.
+
+        A failure cannot be refused, and its texts can be ten times as large as the job.
+        """
+        if self.refusal_to_add(principal, "jobs", 0, self.pool, is_data=True) is None:
+            return failure
+        return Failure(failure.type[: limits.SHORT_ERROR_TYPE_LENGTH[2]])
