@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from coterie.api.sessions import RevokeSessions
 from coterie.api.barriers import LeaveBarrier, RevokeMember
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
@@ -24,6 +23,7 @@ from coterie.api.sessions import (
     KeepAliveMany,
     OpenSession,
     RevokeSession,
+    RevokeSessions,
     SessionOpened,
 )
 from coterie.api.tasks import ReleaseTasks, RevokeTasks, Work

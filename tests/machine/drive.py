@@ -19,6 +19,7 @@ class Drive:
     Attributes:
         outcomes: those of the last entry, in order, as (node, seq, outcome).
         wall_ms: wall clock of the leader.
+        principal, memory_pool: of the next requests and entries.
     """
 
     def __init__(self, machine: Machine | None = None) -> None:
@@ -26,10 +27,14 @@ class Drive:
         self.seqs: dict[tuple[str, int], int] = {}
         self.outcomes: list[tuple[str, int, Outcome]] = []
         self.wall_ms = 0
+        self.principal = ""
+        self.memory_pool = 0
 
     def entry(self, now_ms: int, *groups: Group) -> list[Outcome]:
         """Apply an entry."""
-        answers = self.machine.apply(self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups))
+        answers = self.machine.apply(
+            self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups, self.memory_pool)
+        )
         self.outcomes = [(a.request.node, a.request.seq, a.outcome) for a in answers]
         return [answer.outcome for answer in answers]
 
@@ -48,7 +53,7 @@ class Drive:
         first = self.seqs.get((node, boot), 0) + 1
         self.seqs[node, boot] = first + len(commands) - 1
         requests = tuple(
-            LogRequest(seq, command, key, fingerprint, applied)
+            LogRequest(seq, command, key, fingerprint, applied, self.principal)
             for seq, command in enumerate(commands, first)
         )
         now_ms = self.machine.now_ms if now_ms is None else now_ms

@@ -94,6 +94,8 @@ class Invariants:
         self.of_time(machine)
         self.of_answers(answers)
         records = tables(machine)
+        for kind in records.keys() & {"tickets", "jobs", "tasks"}:
+            records[kind] = [row[:-1] for row in records[kind]]  # Without the principal.
         if "tickets" in records:
             # The last column is the preferred session of a ticket, which can have ended.
             records["tickets"] = [row[:-1] for row in records["tickets"]]

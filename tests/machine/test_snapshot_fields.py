@@ -53,6 +53,7 @@ class Run:
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
         self.drive = Drive(Machine(level=levels.LEVEL))
+        self.drive.principal = "a"
         self.ids: dict[str, list[Any]] = defaultdict(list)
 
     def value(self, kind: Any, name: str) -> Any:

@@ -77,3 +77,29 @@ def test_a_full_cluster_gets_a_new_voter(make: Make) -> None:
         fill(nodes, name, errors.MemoryFull, 0.85)
     change(nodes, "promote", "c")
     nodes.until(lambda: "c" in engine.members.voters)
+
+
+def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
+    """Requests that were accepted together are refused by the state machine, and later ones before the log."""
+    nodes = make(access=True, memory_max=10 * MB)
+    nodes.elect()
+    nodes.run(2.0)
+    assert nodes["b"].memory_use("ann") == {"ann": (0, MB)}
+    put, asks = PutJob("t", b"x" * 100_000), [Ask("b") for _ in range(20)]
+    for ask in asks:
+        nodes["b"].submit(put, ask.take, principal="ann")
+    nodes.run(1.0)
+    assert len(nodes["c"].machine.jobs) == 11
+    assert isinstance(asks[-1].error, errors.MemoryShareExceeded)
+    assert " of 1,048,576 bytes" in asks[-1].error.detail
+    with pytest.raises(errors.MemoryShareExceeded):
+        nodes["c"].submit(put, Ask("c").take, principal="ann")
+    nodes["c"].submit(put, (ask := Ask("c")).take, principal="bob")
+    nodes.answer(ask)
+
+
+def test_shares_shrink_with_the_free_memory_of_the_fullest_voter(make: Make) -> None:
+    nodes = make(access=True, memory_max=1_000 * MB)
+    nodes.elect()
+    fill(nodes, "b", errors.MemoryFull, 0.7)
+    assert nodes["c"].memory_use("ann") == {"ann": (0, 50 * MB)}

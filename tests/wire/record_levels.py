@@ -60,6 +60,9 @@ NOT_REPLICATED = {
 }
 """Limits that do not change the effect of a log entry."""
 
+SINCE = {"SESSIONS_REVOKED": 2}
+"""The levels that added constants other than limits."""
+
 
 def file_of(level: int, kind: str = "txt") -> Path:
     """Return a file of a level."""
@@ -70,6 +73,7 @@ def recorded_log(level: int) -> bytes:
     """Return a random log of all primitives and its digest, compressed."""
     machine, walk = Machine(), AllWalk(random.Random(level))
     codec = commands.at(level)
+    walk.memory_pool = 200_000
     log = []
     entry = LogEntry(0, 0, (Group(Origin("n1", 0), 1, (LogRequest(1, RaiseLevel(level, "")),)),))
     for index in range(1, ENTRIES + 1):
@@ -79,7 +83,12 @@ def recorded_log(level: int) -> bytes:
                 group.ack,
                 [
                     ForwardedRequest(
-                        one.seq, codec.encode(one.command), one.key, one.fingerprint, one.applied
+                        one.seq,
+                        codec.encode(one.command),
+                        one.key,
+                        one.fingerprint,
+                        one.applied,
+                        principal=one.principal,
                     )
                     for one in group.requests
                     if one.command is not None
@@ -87,7 +96,7 @@ def recorded_log(level: int) -> bytes:
             )
             for group in entry.groups
         ]
-        log.append(batch.encode(entry.now_ms, entry.wall_ms, groups))
+        log.append(batch.encode(entry.now_ms, entry.wall_ms, groups, memory_pool=entry.memory_pool))
         walk.read(machine.apply(index, entry))
         walk.pass_time(machine)
         entry = walk.batch(machine)
@@ -149,7 +158,7 @@ def _type(info: Any, level: int) -> str:
 def _limits(level: int) -> Iterator[str]:
     for module in (*_modules(coterie.api), *_modules(coterie.machine)):
         for name, value in vars(module).items():
-            if name.isupper() and name not in NOT_REPLICATED:
+            if name.isupper() and name not in NOT_REPLICATED and SINCE.get(name, 1) <= level:
                 if isinstance(value, dict) and all(type(since) is int for since in value):
                     is_known = value and min(value) <= level
                     value = levels.at_level(value, level) if is_known else None

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import cbor2
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from coterie.api.sessions import KeepAlive
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
@@ -45,7 +47,7 @@ BAD: dict[str, Any] = {
     "nothing": [],
     "another version": [2, 0, 0, []],
     "a missing field": [1, 0, 0],
-    "a field too many": [1, 0, 0, [], 0],
+    "a field too many": [1, 0, 0, [], 0, 0],
     "time below zero": [1, -1, 0, []],
     "time of 64 bits": [1, 2**63, 0, []],
     "a text for a time": [1, "0", 0, []],
@@ -150,3 +152,14 @@ def test_raises_nothing_but_wire_errors_for_damaged_batches(
         batch.decode(bytes(damaged))
     except WireError:
         pass
+
+
+def test_principals_and_the_memory_pool_need_level_2() -> None:
+    """At level 1, the entry is the same as without them."""
+    plain = ForwardedRequest(1, commands.encode(KeepAlive("1-a")))
+    groups = [EncodedGroup(Origin("n1", 3), 1, [replace(plain, principal="ann")])]
+    entry = batch.decode(batch.encode(1, 2, groups, level=2, memory_pool=7))
+    assert (entry.groups[0].requests[0].principal, entry.memory_pool) == ("ann", 7)
+    assert batch.encode(1, 2, groups, level=1, memory_pool=7) == cbor2.dumps(
+        [1, 1, 2, [["n1", 3, 1, [[1, plain.body, None, None]], 0]]]
+    )

@@ -297,7 +297,7 @@ def test_a_message_with_an_invalid_value_is_refused(value: object) -> None:
 def test_a_field_of_a_later_version_is_ignored() -> None:
     """Later versions may add fields at the end, also in nested values."""
     assert decode(cbor2.dumps([10, 1, "new"])) == TermNotice(1)
-    request = [7, b"body", None, None, 0, False, 1, "new"]
+    request = [7, b"body", None, None, 0, False, 1, "", "new"]
     assert decode(cbor2.dumps([20, 1, 2, [request], 3, "new"])) == Forward(
         1, 2, (ForwardedRequest(7, b"body"),), 3
     )

@@ -22,7 +22,16 @@ from msgspec import Meta
 from coterie.api import limits
 from coterie.api.schema.base import WORK_UNKNOWN, Command, NotFound, Outcome, QueueFull, Verb
 from coterie.api.schema.fields import Name, WallMs
-from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, read, write
+from coterie.api.schema.operations import (
+    AFTER,
+    LIMIT,
+    PREFIX,
+    Nothing,
+    Query,
+    parse_switch,
+    read,
+    write,
+)
 
 ROLES_MAX = {2: 10_000}
 TOKENS_MAX = {2: 100_000}
@@ -109,11 +118,7 @@ class SetToken(Command, frozen=True, tag=172):
 
 
 class DeleteToken(Command, frozen=True, tag=173):
-    """Delete a token. Nodes refuse it as soon as they apply this.
-
-    Attributes:
-        revoke_sessions: also revoke all sessions of its principal, including those of its other tokens.
-    """
+    """Delete a token. Nodes refuse it as soon as they apply this."""
 
     since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
@@ -293,6 +298,14 @@ class PrincipalView(msgspec.Struct, frozen=True):
     rights: tuple[str, ...]
 
 
+REVOKE_SESSIONS = Query(
+    "revoke_sessions",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    "true: also revoke all sessions of its principal, including those of its other tokens",
+)
+
 OPERATIONS = (
     write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull),
     write("DELETE /v1/roles/{role}", DeleteRole, RoleDeleted, RoleNotFound),
@@ -300,7 +313,14 @@ OPERATIONS = (
         "GET /v1/roles", RolePage, query=(PREFIX, AFTER, LIMIT), summary="List the roles by name."
     ),
     write("PUT /v1/tokens/{id}", SetToken, TokenSet, QueueFull),
-    write("DELETE /v1/tokens/{id}", DeleteToken, TokenDeleted, AccessTokenNotFound),
+    write(
+        "DELETE /v1/tokens/{id}",
+        DeleteToken,
+        TokenDeleted,
+        AccessTokenNotFound,
+        body=Nothing,
+        query=(REVOKE_SESSIONS,),
+    ),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."
     ),

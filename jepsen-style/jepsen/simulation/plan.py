@@ -95,6 +95,7 @@ class Plan:
         versions: nodes start with an earlier version, and are upgraded to `jepsen.simulation.next_version` and back.
         slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
             ends in one step, so only the rules for all workloads are checked.
+        principals: requests have a principal, which depends on their node.
     """
 
     seed: int
@@ -123,6 +124,7 @@ class Plan:
     spares: int = 0
     slow_ends: bool = False
     faults_while_founding: bool = False
+    principals: bool = False
 
     def describe(self) -> str:
         """Return a summary for the head of the trace."""
@@ -398,4 +400,5 @@ def make_plan(
         spares=spares,
         slow_ends=fixed.slow_ends or (workload == HANDLES and rng.random() < 0.3),
         faults_while_founding=spares > 0 and rng.random() < 0.2,
+        principals=seed % 3 == 1,
     )

@@ -127,6 +127,8 @@ def _settings(host: Host) -> NodeSettings:
         queue_requests_max=plan.queue,
         forward_bytes_max=plan.append_bytes_max // 64,
         slow_disk_after=1.0,
+        access=plan.principals,
+        memory_max=1 << 30,
         engine=EngineSettings(
             window=plan.window,
             append_bytes_max=plan.append_bytes_max,

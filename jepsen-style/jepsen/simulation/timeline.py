@@ -327,6 +327,18 @@ class Timeline:
             self._check_holdings(index)
             for checker in self.checkers:
                 checker.check(self.machine)
+            self._check_accounts(index)
+
+    def _check_accounts(self, index: int) -> None:
+        """Check that the running totals of principals are those of their objects."""
+        if self._entries % (8 * CHECK_EVERY) or not self.machine.core.accounts.by_principal:
+            return
+        running, counted = (
+            {name: account.total for name, account in machine.core.accounts.by_principal.items()}
+            for machine in (self.machine, Machine.load(self.machine.dump()))
+        )
+        if running != counted:
+            self._complain("accounts are exact", f"{running} instead of {counted} at {index}")
 
     def _close_by_force(self, queued: list[Parked], fresh: list[NewOutcome]) -> set[str]:
         """End and return the sessions that were revoked by force."""

@@ -618,6 +618,7 @@ class Host:
                 timeout_ms=call.timeout_ms,
                 key=call.key,
                 fingerprint=None if call.key is None else call.key.encode(),
+                principal=f"client-of-{self.name}" if self.world.plan.principals else "",
             )
         except CoterieError as error:
             on_reply(RequestFailed(error))

@@ -19,7 +19,7 @@ from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms import Rooms
-from jepsen.zoo.bug import Plant, Real, Simulated, replaced, together
+from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]
 
@@ -38,6 +38,11 @@ def _requests_forgotten() -> Off:
 def _keys_forgotten() -> Off:
     """Idempotency-Keys are ignored."""
     return replaced(RequestMemory, find_key=lambda self, key, applied=0: None)
+
+
+def _refund_forgotten() -> Off:
+    """A released grant still counts for its principal."""
+    return edited(Session, "remove_grant", ("self.accounts is not None", "False"))
 
 
 def _keys_of_one_node() -> Off:
@@ -217,6 +222,13 @@ PLANTS: Final = (
         _keys_of_one_node,
         Simulated(_ONCE),
         Real(frozenset({"K9 exactly once"}), "exactly-once", "none", 8.0),
+    ),
+    Plant(
+        "plant-refund",
+        "a released grant still counts for its principal",
+        "machine",
+        _refund_forgotten,
+        Simulated(frozenset({"accounts are exact"})),
     ),
     Plant(
         "plant-void",

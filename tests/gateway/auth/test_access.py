@@ -358,3 +358,18 @@ async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:
         assert "your rights have changed" in text
         assert session not in text
     assert (await ann.call("GET /v1/watch")).status == 401
+
+
+async def test_sessions_are_listed_and_revoked_by_principal(make_api: MakeApi) -> None:
+    """Revoked sessions keep their memory until they end, or are revoked by force."""
+    api, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
+    for caller in (ann, bob, ann):
+        await caller.call("POST /v1/sessions", {"ttl": "30s"})
+    assert (await bob.call("POST /v1/sessions/revoke", {"principal": "ann"})).status == 403
+    assert (await root.call("DELETE /v1/tokens/ann?revoke_sessions=true")).status == 204
+    listed = (await root.call("GET /v1/sessions?principal=ann")).body["sessions"]
+    assert [(one["principal"], len(one["revoked"])) for one in listed] == [("ann", 1)] * 2
+    got = await root.call("POST /v1/sessions/revoke", {"principal": "ann", "force": True})
+    assert got.body == {"principal": "ann", "sessions": 2}
+    assert [*api.node.memory_use()] == ["bob"]

@@ -20,7 +20,6 @@ from coterie.api.sessions import (
     SessionWait,
 )
 from coterie.api.tickets import ClaimTicket, IssueTicket, RevokeTicket
-from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 
 
@@ -244,24 +243,3 @@ def test_refuses_more_sessions_than_the_limit(monkeypatch: pytest.MonkeyPatch) -
     assert drive.one(OpenSession("s", 1000)) == QueueFull("sessions", 2)
     drive.ask(CloseSession(first))
     assert isinstance(drive.one(OpenSession("s", 1000)), SessionOpened)
-
-
-@pytest.mark.parametrize("level", [1, 2])
-def test_a_client_cannot_open_all_sessions(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At level 2, it can open as many as remain for others. This does not apply without access tokens."""
-    monkeypatch.setattr(limits, "SESSIONS_MAX", 8)
-    drive = Drive(Machine(level=level))
-    opened = [drive.one(OpenSession("1f-ann", 1000)) for _ in range(8)]
-    if level == 1:
-        assert all(isinstance(outcome, SessionOpened) for outcome in opened)
-        return
-    assert [isinstance(outcome, SessionOpened) for outcome in opened] == [True] * 4 + [False] * 4
-    assert opened[4] == QueueFull("sessions of one client", 4)
-    drive = Drive(Machine.load(drive.machine.dump()))
-    assert isinstance(drive.one(OpenSession("1f-ann", 1000), boot=2), QueueFull)
-    assert isinstance(drive.one(OpenSession("1f-bob", 1000), boot=2), SessionOpened)
-    assert isinstance(drive.one(CloseSession("1-1f-ann"), boot=2), SessionClosed)
-    assert isinstance(drive.one(OpenSession("1f-ann", 1000), boot=2), SessionOpened)
-    for _ in range(3):
-        assert isinstance(drive.one(OpenSession("1f", 1000), boot=2), SessionOpened)
-    assert drive.one(OpenSession("1f", 1000), boot=2) == QueueFull("sessions", 8)

@@ -122,8 +122,19 @@ GROUP = PrimitiveCommand(
             operation=operations.list_sessions,
             items="sessions",
             id_field="session",
-            parameters=(option("principal", "Only the sessions of this principal."),),
-            columns=("session", "name", "principal", "ttl_ms", "expires_in_ms", "holds#", "waits#", "meta"),
+            parameters=(
+                option("principal", "Only the sessions of this principal.", location="query"),
+            ),
+            columns=(
+                "session",
+                "name",
+                "principal",
+                "ttl_ms",
+                "expires_in_ms",
+                "holds#",
+                "waits#",
+                "meta",
+            ),
             examples=("coterie sessions list", "coterie sessions list -o name | head -1"),
         ),
         Verb(

@@ -68,6 +68,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="delete",
             operation=operations.delete_token,
+            parameters=(
+                option(
+                    "revoke_sessions",
+                    "Also revoke all sessions of its principal, including those of its other tokens.",
+                    location="query",
+                    kind="switch",
+                ),
+            ),
             done_text="deleted",
             examples=("coterie tokens delete a7",),
         ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coterie.api.access import (
     JOB_BYTES,
     OPERATIONS,
+    DeleteToken,
     PrincipalView,
     QuotaPage,
     RolePage,
@@ -57,6 +58,10 @@ def _set_role(request: ParsedRequest) -> SetRole:
     return SetRole(check_name(request.path["role"], "role"), rights)
 
 
+def _delete_token(request: ParsedRequest) -> DeleteToken:
+    return DeleteToken(check_name(request.path["id"], "id"), request.query["revoke_sessions"])
+
+
 def _set_token(request: ParsedRequest) -> Command:
     for at, role in enumerate(request.body.roles):
         check_name(role, f"roles[{at}]")
@@ -76,5 +81,6 @@ ROUTES = routes(
         "PUT /v1/quotas/{objects}": _set_quota,
         "PUT /v1/roles/{role}": _set_role,
         "PUT /v1/tokens/{id}": _set_token,
+        "DELETE /v1/tokens/{id}": _delete_token,
     },
 )

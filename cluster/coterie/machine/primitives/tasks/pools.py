@@ -175,7 +175,7 @@ class Task:
     @property
     def data_bytes(self) -> int:
         size = text_bytes(self.id) + len(self.data or b"") + error_bytes(self.last_error)
-        return size if self.timing is None else size + 1_200
+        return size if self.timing is None else size + 800
 
     @property
     def wanted(self) -> SlotRequest:

@@ -1,0 +1,385 @@
+"""Accounts of principals, and their shares of the memory and of the limits."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+from collections import Counter
+from collections.abc import Callable
+from itertools import count
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.access import DeleteToken, SetToken
+from coterie.api.barriers import EnterBarrier
+from coterie.api.batch import Batch, BatchRefused
+from coterie.api.contract import COMMANDS
+from coterie.api.failures import Failure
+from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
+from coterie.api.jobs import (
+    DeadLetter,
+    DeleteJob,
+    JobPut,
+    PauseTube,
+    PurgeTube,
+    PutJob,
+    ReleaseJob,
+    Reserved,
+    ReserveJobs,
+)
+from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLock, RevokeLock
+from coterie.api.revocations import Revoked
+from coterie.api.rooms import DeleteRoom, SetRoom
+from coterie.api.schema.base import Command, MemoryShareUsed, Outcome, QueueFull, Refusal
+from coterie.api.schema.levels import LEVEL
+from coterie.api.semaphores import AcquireSemaphore, DeleteSemaphore, SetSemaphore
+from coterie.api.sessions import (
+    CloseSession,
+    KeepAlive,
+    OpenSession,
+    RevokeSessions,
+    SessionOpened,
+    SessionRenewed,
+    SessionsRevoked,
+)
+from coterie.api.tasks import ALLOW, NewTask, PutTasks, RemovePool, RunTask, Schedule, Work
+from coterie.api.tickets import ClaimTicket, IssueTicket
+from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.machine import Machine
+from coterie.machine.primitives.locks import history
+from tests.machine import all_walk
+from tests.machine.drive import Drive
+from tests.machine.live_state import differences
+from tests.walks import scaled, walk_rng
+
+HOUR = 3_600_000
+POOL = 1 << 20
+
+
+class Client:
+    """A principal with a session."""
+
+    def __init__(self, drive: Drive, name: str) -> None:
+        self.drive, self.name = drive, name
+        self.session = self.open()
+
+    def send(self, command: Command, key: str | None = None) -> Outcome:
+        ack = self.drive.seqs.get(("n1", 1), 0)
+        self.drive.principal = self.name
+        return self.drive.one(command, ack=ack, key=key and f"{key} {self.name}")
+
+    def open(self) -> str:
+        opened = self.send(OpenSession("0123456789abcdef-0123456789ab", HOUR))
+        assert isinstance(opened, SessionOpened)
+        return opened.session
+
+    def fill(self, make: Callable[[int], Command]) -> tuple[int, Refusal]:
+        """Send commands until one is refused; return the number of the others, and the refusal."""
+        for number in range(3_000):
+            if isinstance(outcome := self.send(make(number)), Refusal):
+                return number, outcome
+        raise AssertionError("nothing was refused")
+
+    @property
+    def used(self) -> int:
+        return self.drive.machine.core.accounts.of(self.name).total
+
+
+@pytest.fixture
+def drive(monkeypatch: pytest.MonkeyPatch) -> Drive:
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", {2: POOL // 128})
+    drive = Drive(Machine(level=LEVEL))
+    drive.memory_pool = POOL
+    return drive
+
+
+def test_commands_that_a_full_memory_refuses_declare_what_they_add() -> None:
+    for kind in COMMANDS:
+        if kind is not Batch and (kind.adds or kind.memory_max < 1):
+            assert kind.adds in OBJECT_BYTES, kind
+
+
+@pytest.mark.parametrize("number", range(scaled(4)))
+def test_accounts_follow_the_objects(
+    number: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They count every named object, equal those of a snapshot, and end with the last object."""
+    monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "bob", "root"))
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", {2: 4_000})
+    walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine(level=LEVEL)
+    walk.memory_pool, accounts = 80_000 * (number % 2), machine.core.accounts
+    for index in range(1, 301):
+        walk.pass_time(machine)
+        walk.read(machine.apply(index, walk.batch(machine)))
+        numbers: Counter[str] = Counter()
+        for account in accounts.by_principal.values():
+            numbers.update(account.numbers)
+        for collection, names in machine.core.names.items():
+            # A lock counts for each of its holders.
+            assert len(names) == numbers[collection] or (collection == "locks" and len(names) > 0)
+        if index % 20 == 0:
+            assert [*differences(machine, Machine.load(machine.dump()))] == []
+    drive, names = Drive(machine), machine.core.names
+    drive.ask(*(CloseSession(session.id) for session in machine.sessions), node="n2")
+    drive.at(machine.now_ms + 100 * HOUR)
+    drive.ask(
+        *(one for name in names["tubes"] for one in (PurgeTube(name), PauseTube(name, 0))),
+        *(DeleteFifo(name, force=True) for name in names["fifos"]),
+        *map(DeleteSemaphore, names["semaphores"]),
+        *map(DeleteRoom, names["rooms"]),
+        *map(RemovePool, names["pools"]),
+        node="n2",
+    )
+    drive.at(machine.now_ms + HOUR)
+    assert (accounts.total, accounts.by_principal) == (0, {})
+
+
+def new_tasks(number: int, schedule: Schedule | None = None) -> tuple[NewTask, ...]:
+    return tuple(NewTask(f"task-{number}-{at}", schedule=schedule) for at in range(10))
+
+
+def names(number: int) -> tuple[str, ...]:
+    return tuple(f"name-{number}-{at}" for at in range(10))
+
+
+def reserved(client: Client, number: int) -> Command:
+    client.send(ReserveJobs(("t",), session=client.session, worker=f"worker-{number}"))
+    return PutJob("t", b"%20d" % number)
+
+
+def revoked(client: Client, number: int) -> Command:
+    client.send(RevokeLock("l", reason=f"reason-{number}", force=True))
+    return AcquireLock(client.session, "l")
+
+
+def claimed(client: Client, number: int) -> Command:
+    client.send(IssueTicket(client.session, "r", f"ticket-{number}"))
+    return ClaimTicket(client.session, "r", f"ticket-{number}")
+
+
+def joined(client: Client, number: int) -> Command:
+    client.send(CreateFifo(f"fifo-{number}", HOUR, HOUR, HOUR, HOUR))
+    return JoinFifo(f"fifo-{number}", f"ticket-{number}")
+
+
+EVERY_HOUR = Schedule(
+    every_ms=HOUR,
+    start_ms=None,
+    cron=None,
+    timezone="UTC",
+    catchup_ms=0,
+    jitter_ms=0,
+    overlap=ALLOW,
+)
+
+FLOODS: dict[str, Callable[[Client, int], Command]] = {
+    "sessions": lambda c, n: OpenSession("0123456789abcdef-0123456789ab", HOUR, f"name-{n}"),
+    "meta": lambda c, n: OpenSession("s", HOUR, meta=b"%4000d" % n),
+    "locks": lambda c, n: AcquireLock(c.session, f"lock-{n}"),
+    "wide notes": lambda c, n: AcquireLock(c.session, f"{n:190}🔒", note=f"{n:190}🔒"),
+    "several locks": lambda c, n: AcquireLocks(c.session, tuple((one, False) for one in names(n))),
+    "revocations": revoked,
+    "semaphores": lambda c, n: SetSemaphore(f"semaphore-{n}", 1),
+    "units": lambda c, n: AcquireSemaphore(c.session, "s"),
+    "waits": lambda c, n: AcquireSemaphore(c.session, "closed", wait_ms=HOUR),
+    "barriers": lambda c, n: EnterBarrier(c.session, f"barrier-{n}", 1),
+    "resources": lambda c, n: IssueTicket(c.session, f"resource-{n}", "t"),
+    "tickets": lambda c, n: IssueTicket(c.session, "r", f"ticket-{n}", b"%100d" % n),
+    "claims": claimed,
+    "fifos": joined,
+    "fifo tickets": lambda c, n: JoinFifo("f", f"ticket-{n}"),
+    "rooms": lambda c, n: SetRoom(f"room-{n}", 10, HOUR, 1),
+    "jobs": lambda c, n: PutJob("t", b"%20d" % n),
+    "keys of jobs": lambda c, n: PutJob("t", b"", key=f"{n:1000}"),
+    "reservations": reserved,
+    "tubes": lambda c, n: PutJob(f"tube-{n}", b""),
+    "paused tubes": lambda c, n: PauseTube(f"tube-{n}", HOUR),
+    "awaited tubes": lambda c, n: ReserveJobs(names(n), wait_ms=HOUR),
+    "pools": lambda c, n: PutTasks(f"pool-{n}", ()),
+    "tasks": lambda c, n: PutTasks("p", new_tasks(n)),
+    "schedules": lambda c, n: PutTasks("p", new_tasks(n, EVERY_HOUR)),
+    "workers": lambda c, n: Work(c.session, f"p{n}", only=tuple(f"{n}-{at}" for at in range(100))),
+}
+"""Commands that make the state grow, given a client and a number."""
+
+
+@pytest.mark.parametrize("flood", FLOODS)
+def test_a_principal_gets_half_of_the_real_memory(
+    flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever it creates. The estimate includes some room for the allocator."""
+    monkeypatch.setattr(limits, "EVENTS_KEPT_MAX", 0)
+    monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 1)
+    drive.machine = Machine(level=LEVEL)
+    drive.ask(
+        SetSemaphore("s", 10**6), SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR)
+    )
+    drive.ask(*(PutTasks(f"p{number}", ()) for number in range(30)))
+    ann = Client(drive, "ann")
+    gc.collect(1)
+    tracemalloc.start()
+    try:
+        _, refusal = ann.fill(lambda number: FLOODS[flood](ann, number))
+        real, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert isinstance(refusal, MemoryShareUsed)
+    assert 0.45 * POOL < ann.used < 0.55 * POOL
+    assert 0.4 < real / ann.used < 1.2
+    bob = Client(drive, "bob")
+    assert isinstance(bob.send(PutJob("bob", b"x")), JobPut)
+
+
+def test_greedy_principals_leave_room_and_root_has_no_share(drive: Drive) -> None:
+    for part, name in enumerate(("ann", "bob", "eve"), 1):
+        client = Client(drive, name)
+        client.fill(lambda _: PutJob("t", b"x" * 2_000))
+        assert client.used == pytest.approx(POOL / 2**part, abs=3_000)
+    for name in ("root", ""):
+        client = Client(drive, name)
+        assert all(type(client.send(PutJob("t", b"x" * POOL))) is JobPut for _ in range(2))
+
+
+def test_one_request_cannot_add_much_more_than_the_share(drive: Drive) -> None:
+    ann, tasks = Client(drive, "ann"), tuple(NewTask(str(number)) for number in range(1_000))
+    batch = Batch(tuple(PutTasks(pool, tasks) for pool in "abc"), atomic=True)
+    assert isinstance(ann.send(batch), MemoryShareUsed)
+    assert not isinstance(ann.send(batch.commands[0]), Refusal)
+
+
+def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None:
+    """Even after its share has shrunk. Errors are stored without their texts meanwhile."""
+    ann, bob = Client(drive, "ann"), Client(drive, "bob")
+    for client in (ann, bob):
+        client.fill(lambda _, tube=client.name: PutJob(tube, b"x" * 2_000))  # type: ignore[misc]
+    session = ann.open()
+    assert isinstance(ann.send(KeepAlive(session)), SessionRenewed)
+    assert isinstance(ann.send(AcquireLock(session, "l")), LockGranted)
+    first = ann.send(ReserveJobs(("ann",), session=session))
+    assert isinstance(first, Reserved)
+    ann.send(ReleaseJob(first.jobs[0].job, first.jobs[0].token, error=Failure("Error", "why")))
+    assert drive.machine.jobs.store.jobs[1].counters.last_error == ("Error", "", session, 0)
+    while (
+        isinstance(taken := ann.send(ReserveJobs(("ann",), session=session)), Reserved)
+        and taken.jobs
+    ):
+        ann.send(DeleteJob(taken.jobs[0].job, taken.jobs[0].token))
+    assert isinstance(ann.send(PutJob("ann", b"x")), JobPut)
+
+
+def test_objects_do_not_multiply_while_their_principal_is_full(drive: Drive) -> None:
+    """Runs of tasks overlap no further, and failed jobs create no further tubes."""
+    ann = Client(drive, "ann")
+    ann.send(PutTasks("p", (NewTask("t", schedule=EVERY_HOUR),)))
+    for number in range(100):
+        ann.send(PutJob("failing", b"", ttr_ms=1_000, dead_letter=DeadLetter(f"dead-{number}", 1)))
+    ann.send(ReserveJobs(("failing",), limit=100))
+    ann.fill(lambda _: PutJob("t", b"x" * 2_000))
+    for _ in range(100):
+        ann.send(RunTask("p", "t"))
+    drive.at(1_000)
+    assert len(drive.machine.tasks.pools["p"].runs) < 50
+    assert len(drive.machine.jobs.names) < 10
+
+
+def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
+    ann, bob = Client(drive, "ann"), Client(drive, "bob")
+    for client, data in ((ann, b""), (bob, b"x" * 4_000)):
+        before = ann.used
+        client.send(PutTasks("p", (NewTask("t", data),)))
+        client.send(IssueTicket(client.session, "r", "t", data))
+    assert ann.used < before
+    assert bob.used > 8_000
+
+
+def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They do not use up the share of their principal, and do not push out the keys of others."""
+    monkeypatch.setattr(limits, "KEYS_MEMORY_MIN", {2: 0})
+    ann, bob = Client(drive, "ann"), Client(drive, "bob")
+    first, used = bob.send(PutJob("t", b""), key="first"), ann.used
+    for number in range(1_500):
+        ann.send(DeleteJob(9), key=str(number))
+    assert 0.24 * POOL < drive.machine.requests.key_memory <= 0.25 * POOL
+    assert ann.used == used
+    assert bob.send(PutJob("t", b""), key="first") == first
+
+
+@pytest.mark.parametrize(
+    ("limit", "flood"),
+    [
+        ("SESSIONS_MAX", "sessions"),
+        ("LOCKS_MAX", "locks"),
+        ("SEMAPHORES_MAX", "semaphores"),
+        ("PARKED_MAX", "waits"),
+        ("RESOURCES_MAX", "resources"),
+        ("TICKET_DATA_BYTES_TOTAL_MAX", "tickets"),
+        ("FIFO_TICKETS_MAX", "fifo tickets"),
+        ("ROOMS_MAX", "rooms"),
+        ("JOBS_MAX", "jobs"),
+        ("JOB_BYTES_MAX", "jobs"),
+        ("TUBES_MAX", "tubes"),
+        ("POOLS_MAX", "pools"),
+        ("TASKS_MAX", "tasks"),
+    ],
+)
+def test_limits_are_shared(
+    limit: str, flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Root can use the rest."""
+    monkeypatch.setattr(limits, limit, most := 4_000 if "BYTES" in limit else 80)
+    drive.ask(SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR))
+    numbers, found = count(), []
+    for client in [Client(drive, name) for name in ("ann", "bob", "root")]:
+        _, refusal = client.fill(lambda _, one=client: FLOODS[flood](one, next(numbers)))  # type: ignore[misc]
+        assert isinstance(refusal, QueueFull)
+        found.append(refusal.limit)
+    assert found == pytest.approx([most / 2, most / 4, most], abs=2)
+
+
+def test_an_atomic_batch_is_within_the_share_as_a_whole(
+    drive: Drive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "JOBS_MAX", 8)
+    outcome = Client(drive, "ann").send(Batch((PutJob("t", b""),) * 5, atomic=True))
+    assert outcome == BatchRefused(0, QueueFull("jobs of one principal", 4))
+
+
+def test_long_texts_shorten_events_and_history(
+    drive: Drive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 100)
+    machine = drive.machine = Machine(level=LEVEL)
+    ann, name = Client(drive, "ann"), "x" * 196 + "🔒"
+    for _ in range(100):
+        granted = ann.send(AcquireLock(ann.session, name))
+        assert isinstance(granted, LockGranted)
+        ann.send(ReleaseLock(ann.session, name, granted.token))
+    assert len([*machine.history.after(0)]) == POOL // 8 // (4 * len(name))
+    assert len([*machine.locks._table.history]) == 15
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_all_sessions_of_a_principal_are_revoked_in_steps(
+    force: bool, drive: Drive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without force, they keep their grants. Later sessions, and those of others, are not affected."""
+    monkeypatch.setattr(limits, "SESSIONS_EXAMINED_PER_STEP_MAX", {2: 3})
+    ann, bob, root = (Client(drive, name) for name in ("ann", "bob", "root"))
+    ann.send(AcquireLock(ann.session, "l"))
+    last = [ann.open() for _ in range(5)][-1]
+    root.send(SetToken("a7", "0" * 64, "ann", ()))
+    if force:
+        assert root.send(RevokeSessions("ann", force=True)) == SessionsRevoked("ann", 6)
+    else:
+        root.send(DeleteToken("a7", revoke_sessions=True))
+    assert isinstance(ann.send(KeepAlive(last)), SessionRenewed)
+    later = ann.open()
+    drive.machine = Machine.load(drive.machine.dump())
+    for now_ms in (1, 2, 3):
+        drive.at(now_ms)
+    assert isinstance(ann.send(KeepAlive(last)), Refusal if force else Revoked)
+    assert isinstance(bob.send(AcquireLock(bob.session, "l")), LockGranted) == force
+    assert isinstance(ann.send(KeepAlive(later)), SessionRenewed)
+    assert isinstance(bob.send(KeepAlive(bob.session)), SessionRenewed)
+    assert drive.machine.core.accounts.of("ann").numbers["sessions"] == (1 if force else 7)
