@@ -14,7 +14,6 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -158,7 +157,7 @@ class App:
         memory_max = config.memory_max or available_bytes() // 2
         peer_tls = self._certificates.get("tls_cert")
         self._driver = Driver(
-            replace(_settings(config), memory_max=memory_max),
+            _settings(config, memory_max),
             identity=identity,
             disk=disk,
             dumper=ForkDumper,
@@ -359,7 +358,11 @@ def _allow_many_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def _settings(config: Config) -> NodeSettings:
+def _settings(config: Config, memory_max: int) -> NodeSettings:
+    snapshot_bytes = config.snapshot_bytes
+    if config.access:
+        # The log is in memory too, and any principal can fill it.
+        snapshot_bytes = min(snapshot_bytes, memory_max // 8)
     return NodeSettings(
         node=config.node,
         peers={name: str(address) for name, address in config.peers.items()},
@@ -369,6 +372,7 @@ def _settings(config: Config) -> NodeSettings:
         version=__version__,
         fronts=_advertised(config),
         access=config.access,
+        memory_max=memory_max,
         segment_bytes=config.segment_bytes,
         finish_upgrade_after=config.finish_upgrade_after_ms / 1000 or None,
         engine=EngineSettings(
@@ -377,7 +381,7 @@ def _settings(config: Config) -> NodeSettings:
             election_max=config.election_max_ms / 1000,
             check_quorum=config.election_max_ms / 1000,
             snapshot_entries=config.snapshot_entries,
-            snapshot_bytes=config.snapshot_bytes,
+            snapshot_bytes=snapshot_bytes,
         ),
     )
 

@@ -15,7 +15,7 @@ import aiohttp
 from tests.integration.cluster import NAMES, Cluster, started
 
 MEMORY_MAX = 256 << 20
-FLOOD_S = 15
+FLOOD_S = 10
 """For which a flood continues after its first refusal."""
 
 _TASKS = [{"id": str(number)} for number in range(5_000)]

@@ -45,7 +45,7 @@ class EnterBarrier(Command, frozen=True, tag=160):
     While a round is not over, further sessions wait for the next one.
     """
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "barrier"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
     session: SessionId

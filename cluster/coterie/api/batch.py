@@ -53,6 +53,8 @@ class Batch(Command, frozen=True, tag=150):
     None of them may wait.
     """
 
+    adds: ClassVar[str] = "those of its commands"
+
     commands: Annotated[
         tuple[SingleCommand, ...],
         msgspec.Meta(min_length=1, max_length=limits.COMMANDS_PER_BATCH_MAX),

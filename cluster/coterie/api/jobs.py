@@ -280,7 +280,7 @@ class KeepTubes(Command, frozen=True, tag=93):
     beanstalkd.
     """
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "tube"
 
     session: SessionId
     keep: TubeList = ()

@@ -153,6 +153,9 @@ POSITIONS_FORGOTTEN_PER_ENTRY_MAX = 1_000
 EVENTS_KEPT_MAX = 50_000
 """Events stored for watchers. They are not part of the state, so nodes may have different limits."""
 
+EVENT_BYTES_MIN = 4 * 1024 * 1024
+"""The texts of these events may use an eighth of the memory that principals share, and at least this."""
+
 SHOWN_MAX = 10_000
 """Holders in the view of a lock or a semaphore; grants and waits in one page of a session."""
 

@@ -58,7 +58,7 @@ def mode_of(shared: bool) -> Mode:
 class AcquireLock(Command, frozen=True, tag=5):
     """Acquire a lock, waiting at most `wait`."""
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 
@@ -100,7 +100,7 @@ class AcquireLocks(Command, frozen=True, tag=30):
     `locks`: (name, shared). A name that is repeated is acquired in its stronger mode.
     """
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
     session: SessionId

@@ -83,7 +83,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     Each request is a separate grant, beside those that the session already has.
     """
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "semaphore"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     newer: ClassVar[Mapping[str, int]] = {"note": 2}
 

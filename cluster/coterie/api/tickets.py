@@ -100,7 +100,7 @@ class ClaimTicket(Command, frozen=True, tag=42):
     the same one again, unless it asks for `another`: then it waits, even for a `ticket` that it holds.
     """
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "ticket"
 
     session: SessionId
     name: Name
@@ -146,7 +146,7 @@ class RevokeClaim(Revoke, frozen=True, tag=182):
 class LockResource(Command, frozen=True, tag=44):
     """Lock a resource. If the session already holds the lock, it gets the same grant again."""
 
-    adds: ClassVar[str] = "grants"
+    adds: ClassVar[str] = "ticket"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
     session: SessionId

@@ -264,7 +264,9 @@ class Config:
         count(10, 10**9), 100_000, "number of log entries between snapshots"
     )
     snapshot_bytes: int = setting(
-        size(4_096, 2**40), 64 * 2**20, "size of the log between snapshots"
+        size(4_096, 2**40),
+        64 * 2**20,
+        "size of the log between snapshots; with access, at most an eighth of memory_max",
     )
     segment_bytes: int = setting(size(4_096, 2**32), 64 * 2**20, "size of one log file")
     request_timeout_ms: int = setting(

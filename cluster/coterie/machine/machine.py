@@ -411,7 +411,7 @@ class Machine:
                 age_ms = core.now_ms - self.requests.keys[key].settled_ms
                 answer = self._repeats.answer(command, request_id, answer, age_ms)
         if answer is None:
-            if principal:
+            if principal and command.adds:
                 answer = core.accounts.refusal(principal, command, core.accounts.pool)
             if answer is None:
                 answer = self._handlers[type(command)](command, request_id)

@@ -18,6 +18,7 @@ import math
 from collections import deque
 
 from coterie.api.contract import COMMANDS
+from coterie.api.schema import levels
 from coterie.machine.kernel.entry import Origin
 from coterie.wire import batch, cbor
 from coterie.wire.batch import EncodedGroup
@@ -123,12 +124,14 @@ class Batcher:
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
         return True
 
-    def seal(self, now_ms: int, wall_ms: int, **entry: int) -> tuple[bytes, int]:
+    def seal(
+        self, now_ms: int, wall_ms: int, *, level: int = levels.LEVEL, memory_pool: int = 0
+    ) -> tuple[bytes, int]:
         """Create an entry from queued requests, up to its limits. A request that exceeds them is the only
         one of its queue.
 
         Args:
-            entry: further arguments of `batch.encode`.
+            level, memory_pool: see `batch.encode`.
 
         Returns:
             the encoded batch and the number of its requests. If the queue is empty, the entry
@@ -162,7 +165,7 @@ class Batcher:
         for origin, group in groups.items():
             ack, delivered = self._acks.get(origin, (0, 0))
             encoded.append(EncodedGroup(origin, ack, group, delivered))
-        payload = batch.encode(now_ms, wall_ms, encoded, **entry)
+        payload = batch.encode(now_ms, wall_ms, encoded, level=level, memory_pool=memory_pool)
         if not len(self):
             self._forget_acks()
         return payload, count

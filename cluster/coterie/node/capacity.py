@@ -20,6 +20,9 @@ logger = logging.getLogger(__name__)
 PROCESS_BYTES = 64 << 20
 """Memory of a node without state and log, under load."""
 
+_BUFFER_BYTES = 48 << 20
+"""Memory for large requests in progress, for events, and for the history of grants."""
+
 
 class Report(NamedTuple):
     """The latest status of a node.
@@ -61,7 +64,7 @@ class Capacity:
     def __init__(self, snapshot_bytes: int, segment_bytes: int) -> None:
         # The log grows until the next snapshot, and only whole segments are removed from the disk.
         self._log_bytes = snapshot_bytes + segment_bytes
-        self._reserved_bytes = snapshot_bytes + PROCESS_BYTES
+        self._reserved_bytes = snapshot_bytes + PROCESS_BYTES + _BUFFER_BYTES
         self._pool_used = 0
         self.pool = 0
         self._fullest = _NO_USE
@@ -70,8 +73,10 @@ class Capacity:
     def check(self, command: Command, principal: str, machine: Machine) -> None:
         """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
         if self._fullest.share <= command.memory_max:
-            if principal and (
-                refusal := machine.core.accounts.refusal(principal, command, self.pool)
+            if (
+                principal
+                and command.adds
+                and (refusal := machine.core.accounts.refusal(principal, command, self.pool))
             ):
                 raise MemoryShareExceeded(refusal.detail())
             return
@@ -120,7 +125,7 @@ class Capacity:
         """Return how large the pool can be before a node refuses data, given what it used at its report."""
         most = int(DATA_MEMORY_MAX * report.memory_max)
         free = most - int(report.memory * report.memory_max)
-        # The process and the log can grow faster than they are measured.
+        # The process, its buffers and the log can grow faster than they are measured.
         planned = max(most - self._reserved_bytes, most // 4)
         return max(min(planned, used + free), 1)
 

@@ -128,12 +128,12 @@ GROUP = PrimitiveCommand(
             columns=(
                 "session",
                 "name",
-                "principal",
                 "ttl_ms",
                 "expires_in_ms",
                 "holds#",
                 "waits#",
                 "meta",
+                "principal",
             ),
             examples=("coterie sessions list", "coterie sessions list -o name | head -1"),
         ),

@@ -24,12 +24,9 @@ from coterie.shares import EVERYBODY, ROOT, share
 
 OBJECT_BYTES: Final[Mapping[str, int]] = {
     "sessions": 800,
-    "grants": 300,
     "waits": 1_300,
     "positions": 600,
-    "locks": 600,
     "semaphores": 450,
-    "units": 250,
     "barriers": 800,
     "resources": 1_300,
     "tickets": 350,
@@ -43,11 +40,18 @@ OBJECT_BYTES: Final[Mapping[str, int]] = {
     "tasks": 350,
     "runs": 250,
     "workers": 400,
+    # Grants and revocations, by the kind of their primitive. That of a lock includes the lock.
+    "lock": 900,
+    "semaphore": 550,
+    "barrier": 400,
+    "ticket": 400,
+    "tube": 400,
+    "task": 400,
+    "session": 400,
 }
-"""Memory of an object without its texts and data, by kind. Changing a value changes the effect of entries.
+"""Memory of an object without its texts and data, by kind. Changing a value changes the effect of entries."""
 
-A grant counts for its session under "grants", and with the part that its primitive stores, such as "locks".
-"""
+_largest_bytes = max(OBJECT_BYTES.values())
 
 
 class Counted(Protocol):
@@ -125,6 +129,17 @@ class Accounts:
         if not account.total:
             del self.by_principal[principal]
 
+    def count_grant(self, principal: str, owned_key: tuple[str, str, str], sign: int) -> None:
+        """Count a grant of a session. This is `change`, in half the time."""
+        kind, name, part = owned_key
+        account, text = self.by_principal[principal], name + part
+        data_bytes = sign * (len(text) if text.isascii() else 4 * len(text))
+        size = sign * OBJECT_BYTES[kind] + data_bytes
+        account.numbers[kind] += sign
+        account.data_bytes[kind] += data_bytes
+        account.total += size
+        self.total += size
+
     def add(self, counted: Counted, sign: int = 1) -> None:
         """Count a new object."""
         if principal := counted.principal:
@@ -164,12 +179,16 @@ class Accounts:
 
     def refusal(self, principal: str, command: Command, pool: int) -> MemoryShareUsed | None:
         """Return the refusal if a command adds objects for which its principal has no room."""
-        if type(command) is not Batch:
-            if not command.adds:
-                return None
-            is_data = command.memory_max <= DATA_MEMORY_MAX
-            return self.refusal_to_add(principal, command.adds, command.added, pool, is_data)
-        adding = [one for one in command.commands if one.adds]
+        if type(command) is Batch:
+            adding = [one for one in command.commands if one.adds]
+        elif (
+            command.adds
+            and 2 * (self.total + command.added * _largest_bytes) > pool - self._requests.key_memory
+        ):
+            adding = [command]
+        else:
+            # Most requests end here: so much is free that no principal has its share.
+            return None
         number = sum(one.added for one in adding)
         for kind, memory_max in dict.fromkeys((one.adds, one.memory_max) for one in adding):
             is_data = memory_max <= DATA_MEMORY_MAX

@@ -115,7 +115,7 @@ class Core:
     # Limits.
 
     def full(
-        self, collection: str, limit: int, *new: str, principal: str | None = None
+        self, collection: str, limit: int, *new: str, principal: str | None = None, kind: str = ""
     ) -> Refusal | None:
         """Return the refusal if objects cannot be created: a limit, a share or a quota is reached.
 
@@ -124,16 +124,21 @@ class Core:
             limit: number of such objects in the cluster.
             new: names of objects that do not exist.
             principal: their owner, if it is not that of the current request.
+            kind: of grants, if the objects have no owner, and count only as grants of their holders.
         """
         if new:
             if principal is None:
                 principal = self.limited
             total, more = len(self.names[collection]), len(new) - 1 + self.headroom
             if 2 * (total + more) > limit:
-                own = self.accounts.of(principal).numbers[collection]
+                own = self.accounts.of(principal).numbers[kind or collection]
                 if refusal := _beyond(collection, limit, total, more, principal, own):
                     return refusal
-            if principal and (no_room := self.no_room(collection, len(new), principal)):
+            if (
+                principal
+                and not kind
+                and (no_room := self.no_room(collection, len(new), principal))
+            ):
                 return no_room
         if self.quotas.names and not self.is_in_atomic_batch:
             return self.quotas.refusal(collection, new)[1]

@@ -14,7 +14,6 @@ import msgspec
 
 from coterie.api import limits
 from coterie.api.primitives import COLLECTIONS
-from coterie.machine.kernel.sizes import text_bytes
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -75,15 +74,15 @@ class EventLog:
         """Add the events of an entry.
 
         Args:
-            pool: the memory that principals share. The texts of events need at most an eighth as much.
-                0: there is no limit.
+            pool: the memory that principals share; 0 if there is no limit.
         """
         size = _text_bytes(events) if pool else 0
+        most = max(pool // 8, limits.EVENT_BYTES_MIN)
         self._entries.append((index, events, size))
         self._kept += len(events)
         self._bytes += size
         while len(self._entries) > 1 and (
-            self._kept > limits.EVENTS_KEPT_MAX or 0 < pool < 8 * self._bytes
+            self._kept > limits.EVENTS_KEPT_MAX or self._bytes > most
         ):
             oldest, forgotten, size = self._entries.popleft()
             self._bytes -= size
@@ -108,10 +107,10 @@ class EventLog:
 
 
 def _text_bytes(events: list[Event]) -> int:
+    """Return the memory of the names and of the values of events, at most."""
     size = 0
     for event in events:
-        size += text_bytes(event.name)
+        size += event.name.__sizeof__()
         for _, value in event.more:
-            if type(value) is str:
-                size += text_bytes(value)
+            size += value.__sizeof__()
     return size

@@ -73,11 +73,6 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     outcome: Outcome
     size: int
 
-    @property
-    def memory(self) -> int:
-        """Its estimated memory. Small outcomes need several times their encoded size."""
-        return 450 + len(self.text) + min(6 * self.size, self.size + 150_000)
-
 
 class Amounts:
     """How much each principal stores.
@@ -286,13 +281,12 @@ class RequestMemory:
         if key in self.keys:
             self._forget_key(key)
         settled = Key(key, fingerprint, now_ms, index, outcome, size_of(outcome))
-        room = math.inf
-        if pool:
+        room = pool // limits.KEYS_PART[2] if pool else math.inf
+        if self.key_memory > room:
             # If the pool has shrunk, each request drops only a few more keys.
-            most = max(
-                pool // limits.KEYS_PART[2], limits.KEYS_MEMORY_MIN[2], self.key_memory - 10_000
+            room = max(
+                room, limits.KEYS_MEMORY_MIN[2], self.key_memory - _memory_of(settled) - 10_000
             )
-            room = most - settled.memory
         # An outcome contains all jobs that were reserved, so it may be large.
         while self.keys:
             if len(self.keys) >= limits.IDEMPOTENCY_KEYS_MAX:
@@ -312,7 +306,7 @@ class RequestMemory:
 
     def add_key(self, settled: Key) -> None:
         """Add a key with its outcome as the newest one."""
-        principal, memory = _principal_of(settled.text), settled.memory
+        principal, memory = _principal_of(settled.text), _memory_of(settled)
         self.keys[settled.text] = settled
         self.key_bytes += settled.size
         self.key_memory += memory
@@ -322,7 +316,7 @@ class RequestMemory:
 
     def _forget_key(self, key: str) -> None:
         settled = self.keys.pop(key)
-        principal, memory = _principal_of(key), settled.memory
+        principal, memory = _principal_of(key), _memory_of(settled)
         self.key_bytes -= settled.size
         self.key_memory -= memory
         self._counts.change(principal, -1)
@@ -351,6 +345,11 @@ class RequestMemory:
 def _principal_of(key: str) -> str:
     """Return the mark of the principal that has sent a key; empty if it had no token."""
     return key.partition(" ")[2]
+
+
+def _memory_of(key: Key) -> int:
+    """Return the estimated memory of a key. Small values need several times their encoded size."""
+    return 600 + 4 * key.size
 
 
 def size_of(outcome: Outcome) -> int:

@@ -45,7 +45,8 @@ class Restoring:
         must(owned_key not in session.owned, "a session holds an object twice")
         self._tokens.add(token)
         session.owned[owned_key] = token
-        session.count("grants", 1, owned_key[1], owned_key[2])
+        if session.accounts is not None:
+            session.accounts.count_grant(session.principal, owned_key, 1)
 
     def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""

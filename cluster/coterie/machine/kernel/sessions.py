@@ -41,11 +41,6 @@ class Revocation(NamedTuple):
     grant: RevokedGrant
     owned_key: Owned
 
-    @property
-    def texts(self) -> tuple[str | None, ...]:
-        """The texts that it keeps in memory."""
-        return self.grant.name, self.grant.part, self.grant.reason
-
 
 @dataclass(slots=True, eq=False)
 class Session:
@@ -113,10 +108,16 @@ class Session:
     def data_bytes(self) -> int:
         return text_bytes(self.name) + len(self.meta or b"")
 
-    def count(self, kind: str, sign: int, *texts: str | None) -> None:
-        """Count an object of the session with its texts (sign 1), or stop counting it (-1)."""
+    def count_note(self, kind: str, note: str, sign: int) -> None:
+        """Count the note of a grant (sign 1), or stop counting it (-1)."""
         if self.accounts is not None:
-            self.accounts.change(self.principal, kind, sign, sign * text_bytes(*texts))
+            self.accounts.change(self.principal, kind, 0, sign * text_bytes(note))
+
+    def count_revocation(self, revocation: Revocation, sign: int) -> None:
+        """Count a revocation as a further grant, because it can outlast the revoked one."""
+        if self.accounts is not None:
+            kind, name, _, reason, part, _ = revocation.grant
+            self.accounts.change(self.principal, kind, sign, sign * text_bytes(name, reason, part))
 
     def matches(self, text: str) -> bool:
         """Return whether its id, name or meta contains a text, which is in lower case."""
@@ -140,7 +141,7 @@ class Session:
         """Add a grant. A new token for an object that is already held is a new grant."""
         if self.owned.get(owned_key) != token:
             if self.owned.pop(owned_key, None) is None and self.accounts is not None:
-                self.count("grants", 1, owned_key[1], owned_key[2])
+                self.accounts.count_grant(self.principal, owned_key, 1)
             self.owned[owned_key] = token
             self.holds_revision += 1
 
@@ -149,22 +150,22 @@ class Session:
         del self.owned[owned_key]
         self.holds_revision += 1
         if self.accounts is not None:
-            self.count("grants", -1, owned_key[1], owned_key[2])
+            self.accounts.count_grant(self.principal, owned_key, -1)
 
     def add_revocation(self, revocation: Revocation) -> None:
-        """Add or replace a revocation. It counts as a grant, because it can outlast the revoked one."""
+        """Add or replace a revocation."""
         grant = revocation.grant
         if self.revoked is None:
             self.revoked = {}
         if (earlier := self.revoked.get(grant.token)) is not None:
-            self.count("grants", -1, *earlier.texts)
+            self.count_revocation(earlier, -1)
         self.revoked[grant.token] = revocation
-        self.count("grants", 1, *revocation.texts)
+        self.count_revocation(revocation, 1)
 
     def remove_revocation(self, token: int) -> None:
         """Remove a revocation."""
         assert self.revoked is not None
-        self.count("grants", -1, *self.revoked.pop(token).texts)
+        self.count_revocation(self.revoked.pop(token), -1)
 
 
 class Sessions:
@@ -241,10 +242,10 @@ class Sessions:
         del self._by_id[session.id]
         self._in_order.remove(session)
         if session.principal:
-            for _, name, part in session.owned:
-                session.count("grants", -1, name, part)
+            for owned_key in session.owned:
+                self._accounts.count_grant(session.principal, owned_key, -1)
             for revocation in (session.revoked or {}).values():
-                session.count("grants", -1, *revocation.texts)
+                session.count_revocation(revocation, -1)
             self._accounts.remove(session)
 
     def refusal(self, id: str) -> SessionExpired | SessionNotFound:

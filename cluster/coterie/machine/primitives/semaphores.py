@@ -476,7 +476,8 @@ class Semaphores(Primitive):
         if not grant.units:
             del semaphore.holders[token]
             self.grants -= 1
-            session.count("units", -1, grant.note)
+            if grant.note is not None:
+                session.count_note(KIND, grant.note, -1)
         if semaphore.queue:
             self._core.mark_dirty(KIND, name)
 
@@ -495,7 +496,8 @@ class Semaphores(Primitive):
         semaphore.holders[token] = grant
         semaphore.held += grant.units
         self.grants += 1
-        self._core.holder(grant.session).count("units", 1, grant.note)
+        if grant.note is not None:
+            self._core.holder(grant.session).count_note(KIND, grant.note, 1)
 
     def _enter(self, semaphore: Semaphore, entry: SemaphoreQueueEntry) -> None:
         rank = semaphore.rank(entry.priority, entry.arrival)

@@ -362,7 +362,9 @@ class Locks(Primitive):
             return core.session_refusal(command.session)
         lock = self._by_name.get(name)
         if lock is None:
-            return core.check_session_limit(session) or core.full("locks", limits.LOCKS_MAX, name)
+            return core.check_session_limit(session) or core.full(
+                "locks", limits.LOCKS_MAX, name, kind=KIND
+            )
         own = self._table.own(session, name)
         can_upgrade = own is not None and len(lock.holders) == 1 and not lock.queue
         if can_upgrade or is_enough(own, command.shared):
@@ -405,7 +407,8 @@ class Locks(Primitive):
             name, newest, is_alone = record.name, record.token, not record.shared
             restoring.own(record.session, (KIND, record.name, ""), record.token)
             lock.holders[record.token] = _GRANT.load(record)
-            restoring.session(record.session).count("locks", 1, record.note)
+            if record.note is not None:
+                restoring.session(record.session).count_note(KIND, record.note, 1)
 
     def _dump_entries(self) -> WeightedRows:
         for _, lock in self:

@@ -241,7 +241,7 @@ class MultiLocks:
         if session.size + new - 1 + core.headroom > limits.OWNED_PER_SESSION_MAX and new:
             return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         absent = [name for name, _ in wants if name not in table.by_name]
-        return core.full("locks", limits.LOCKS_MAX, *absent)
+        return core.full("locks", limits.LOCKS_MAX, *absent, kind=KIND)
 
     def _check_queue_limits(self, session: Session, wants: Wants) -> QueueFull | None:
         if len(self._queued.get(session.id, ())) >= limits.MULTI_WAITS_PER_SESSION_MAX:
@@ -281,13 +281,13 @@ class MultiLocks:
         self._queued.setdefault(entry.session, {})[entry.wants] = entry
         entry.is_queued = True
         # It keeps its locks in the table, even those that are free.
-        self._core.accounts.change(entry.principal, "locks", len(entry.locks), 0)
+        self._core.accounts.change(entry.principal, KIND, len(entry.locks), 0)
         for _, _, lock in entry.locks:
             self._table.enter(lock, entry)
 
     def _remove(self, entry: MultiLockWait) -> None:
         entry.is_queued = False
-        self._core.accounts.change(entry.principal, "locks", -len(entry.locks), 0)
+        self._core.accounts.change(entry.principal, KIND, -len(entry.locks), 0)
         of_session = self._queued[entry.session]
         del of_session[entry.wants]
         if not of_session:

@@ -151,8 +151,8 @@ class LockTable:
         token = core.tokens.next()
         lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note, core.wall_ms)
         session.add_grant((KIND, name, ""), token)
-        if session.principal:
-            session.count("locks", 1, note)
+        if note is not None:
+            session.count_note(KIND, note, 1)
         core.events.append(Event("granted", KIND, name, session.id, token))
         if lock.multis is not None and session.id in lock.multis:
             # These requests may be complete now, even if they are not the first in this queue.
@@ -177,10 +177,9 @@ class LockTable:
         """Move a grant to the history."""
         core, grant = self._core, lock.holders.pop(token)
         row = self.row(lock.name, grant, session, core.wall_ms, why)
-        size = 0
-        if session.principal:
-            session.count("locks", -1, grant.note)
-            size = text_bytes(lock.name, session.name, grant.note)
+        if grant.note is not None:
+            session.count_note(KIND, grant.note, -1)
+        size = text_bytes(lock.name, session.name, grant.note) if session.principal else 0
         self.history.add(row, core.now_ms - grant.since_ms, size)
 
     def row(
