@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
-from sys import intern
 from typing import Any, ClassVar, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
@@ -85,8 +84,6 @@ class Layout(Generic[L]):
         values = msgspec.structs.asdict(record)
         for name in self._others:
             del values[name]
-        if values.get("principal"):
-            values["principal"] = intern(values["principal"])
         values.update(fields)
         return self._live(**values)
 
@@ -178,7 +175,8 @@ class Primitive:
 
     Attributes:
         kind: name of the kind, as in ("lock", "orders").
-        names: of its objects, sorted. Whatever creates one calls `Core.full` before.
+        names: of its objects, sorted. Whatever creates one calls `Core.full` before, and adds it to
+            `Core.accounts`.
         handlers: by type of command.
         refreshers: by type of outcome, for those that contain grants; see `repeats.py`.
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
