@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import re
 import string
 import time
 from collections import Counter
@@ -31,10 +30,10 @@ from coterie.gateway.operations.router import Router
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, repeated, started
 from tests.integration.flooder import Flood, Run, flooder
+from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-MEMORY_MAX = 256 << 20
 TTL_S = 2
 VICTIM, TENANT = "ct_victim_secret", "ct_tenant_secret"
 RIGHTS = {
@@ -107,9 +106,8 @@ class Arena:
 
         # A machine that is busy with other tests can make any client lose a lease of two seconds.
         await repeated(2, attempt)
-        peaks = [_peak_bytes(self.cluster.pid_of(name)) for name in NAMES]
-        print(f"peak memory: {[peak >> 20 for peak in peaks]} MiB")
-        assert max(peaks) <= MEMORY_MAX
+        print(f"peak memory: {peak_bytes(self.cluster) >> 20} MiB")
+        assert peak_bytes(self.cluster) <= MEMORY_MAX
         await until(self._is_idle, "all shares back at zero")
         return statuses
 
@@ -169,11 +167,6 @@ async def _pause(is_over: asyncio.Event) -> None:
 def _summary(seconds: list[float]) -> str:
     ordered = sorted(seconds) or [0.0]
     return f"{len(seconds)}, median {ordered[len(ordered) // 2]:.3f} s, longest {ordered[-1]:.3f} s"
-
-
-def _peak_bytes(pid: int) -> int:
-    [kilobytes] = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-    return int(kilobytes) << 10
 
 
 @pytest_asyncio.fixture(loop_scope="module")

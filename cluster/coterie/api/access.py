@@ -20,9 +20,18 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.schema.base import Command, NotFound, Outcome, QueueFull, Verb
+from coterie.api.schema.base import WORK_UNKNOWN, Command, NotFound, Outcome, QueueFull, Verb
 from coterie.api.schema.fields import Name, WallMs
-from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Query, parse_switch, read, write
+from coterie.api.schema.operations import (
+    AFTER,
+    LIMIT,
+    PREFIX,
+    Nothing,
+    Query,
+    parse_switch,
+    read,
+    write,
+)
 
 ROLES_MAX = {2: 10_000}
 TOKENS_MAX = {2: 100_000}
@@ -132,6 +141,11 @@ class DeleteToken(Command, frozen=True, tag=173):
     verb: ClassVar[Verb] = "admin"
 
     id: Name
+    revoke_sessions: bool = False
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN if self.revoke_sessions else 1
 
 
 class SetQuota(Command, frozen=True, tag=174):
@@ -335,6 +349,13 @@ _ALL: Final = Query(
     {"type": "boolean", "default": False},
     f'the {SHARES_SHOWN_MAX} largest users of each pool instead of your own shares; needs "read cluster"',
 )
+REVOKE_SESSIONS = Query(
+    "revoke_sessions",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    "true: also revoke all sessions of its principal, including those of its other tokens",
+)
 
 OPERATIONS = (
     write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull),
@@ -343,7 +364,14 @@ OPERATIONS = (
         "GET /v1/roles", RolePage, query=(PREFIX, AFTER, LIMIT), summary="List the roles by name."
     ),
     write("PUT /v1/tokens/{id}", SetToken, TokenSet, RoleNotFound, QueueFull),
-    write("DELETE /v1/tokens/{id}", DeleteToken, TokenDeleted, AccessTokenNotFound),
+    write(
+        "DELETE /v1/tokens/{id}",
+        DeleteToken,
+        TokenDeleted,
+        AccessTokenNotFound,
+        body=Nothing,
+        query=(REVOKE_SESSIONS,),
+    ),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."
     ),

@@ -206,7 +206,11 @@ class Gateway:
                 bytes_max=settings.fitted(BUFFERED_BYTES_MAX, 1, 32),
             ),
             connections=limits,
-            usage=Usage(self._node.status().node, lambda: _pools(context)),
+            usage=Usage(
+                self._node.status().node,
+                lambda: _pools(context),
+                is_shared=settings.principals.is_on,
+            ),
             route_metrics={
                 (route.method, route.path): metrics.route(route.method, route.path)
                 for route in routes

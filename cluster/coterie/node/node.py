@@ -139,8 +139,7 @@ class Node:
         )
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
-        # The log grows until the next snapshot, and only whole segments are removed.
-        capacity = Capacity(settings.engine.snapshot_bytes + settings.segment_bytes)
+        self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
         self._peers = peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
         self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
         self._reads = Reads(engine, send=send_message, request_ids=request_ids)
@@ -148,6 +147,7 @@ class Node:
             settings,
             engine=engine,
             replica=replica,
+            capacity=capacity,
             wall_clock=self.wall_clock,
             counters=counters,
             send=send_message,
@@ -256,8 +256,11 @@ class Node:
         return self.requests.pending.parked
 
     def pools(self) -> dict[str, Pool]:
-        pending = self.requests.pending
-        return {"writes": pending.ordinary, "urgent-writes": pending.urgent}
+        pending, memory = (
+            self.requests.pending,
+            self.machine.core.accounts.as_pool(self._capacity.pool),
+        )
+        return {"writes": pending.ordinary, "urgent-writes": pending.urgent, "memory-bytes": memory}
 
     def submit(
         self,
@@ -270,7 +273,7 @@ class Node:
         waits_for_leader: bool = False,
         principal: str = "",
     ) -> int:
-        self.health.check(command)
+        self.health.check(command, principal)
         return self.requests.submit(
             command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
         )

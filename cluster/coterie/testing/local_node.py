@@ -63,6 +63,7 @@ class LocalNode:
         abandoned: handles passed to `abandon`.
         members: of the cluster; only n1 exists.
         http, fronts: the addresses in its status.
+        memory_pool: bytes that principals share.
     """
 
     def __init__(self, *, wall_ms: int | None = None) -> None:
@@ -72,6 +73,7 @@ class LocalNode:
         self.fail_with: CoterieError | None = None
         self.is_silent = False
         self.leader: str | None = "n1"
+        self.memory_pool = 4 << 30
         self.taken: list[Command] = []
         self.abandoned: list[int] = []
         self.members = Members("0" * 32, {"n1": Member("127.0.0.1:7201", "1" * 32)})
@@ -88,7 +90,7 @@ class LocalNode:
         self._listeners: dict[Callable[[], None], None] = {}
 
     def pools(self) -> dict[str, Pool]:
-        return {}
+        return {"memory-bytes": self.machine.core.accounts.as_pool(self.memory_pool)}
 
     def submit(
         self,
@@ -108,19 +110,24 @@ class LocalNode:
             if self.fail_with is not None:
                 asyncio.get_running_loop().call_soon(on_reply, RequestFailed(self.fail_with))
             return self._number()
-        return self._take(command, on_reply, key, fingerprint)
+        return self._take(command, on_reply, key, fingerprint, principal)
 
     def issue(self, command: Command, on_reply: OnReply = _ignore, /) -> None:
-        self._take(command, on_reply, None, None)
+        self._take(command, on_reply, None, None, "")
 
     def _take(
-        self, command: Command, on_reply: OnReply, key: str | None, fingerprint: bytes | None
+        self,
+        command: Command,
+        on_reply: OnReply,
+        key: str | None,
+        fingerprint: bytes | None,
+        principal: str,
     ) -> int:
         seq = self._number()
         self.taken.append(command)
         copy = self._codec.decode(self._codec.encode(command))
         self._waiting[seq] = _PendingRequest(on_reply, key is not None)
-        self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index))
+        self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index, principal))
         if len(self._fresh) == 1:
             asyncio.get_running_loop().call_soon(self._seal)
         return seq
@@ -305,7 +312,7 @@ class LocalNode:
         delivered = self._index - 1
         groups = (Group(Origin("n1", 1), ack, requests, delivered),) if requests else ()
         for answer in self.machine.apply(
-            self._index, LogEntry(self._time_ms, self.wall_ms(), groups)
+            self._index, LogEntry(self._time_ms, self.wall_ms(), groups, self.memory_pool)
         ):
             seq = answer.request.seq
             waiting = self._waiting.get(seq)

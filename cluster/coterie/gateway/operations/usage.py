@@ -7,7 +7,7 @@ from heapq import nlargest
 from typing import Final
 
 from coterie.api.access import ShareView
-from coterie.shares import STRANGERS, Pool, is_stranger
+from coterie.shares import EVERYBODY, STRANGERS, Pool, is_stranger
 
 ANONYMOUS: Final = "anonymous-connections"
 """The pool in which only clients without a token have shares."""
@@ -18,14 +18,23 @@ class Usage:
 
     Args:
         pools: returns them by name.
+        is_shared: access control is on; otherwise all clients are one owner.
     """
 
-    def __init__(self, node: str = "", pools: Callable[[], Mapping[str, Pool]] = dict) -> None:
+    def __init__(
+        self,
+        node: str = "",
+        pools: Callable[[], Mapping[str, Pool]] = dict,
+        *,
+        is_shared: bool = False,
+    ) -> None:
+        self._is_shared = is_shared
         self.node = node
         self.pools = pools
 
     def of(self, owner: str) -> list[ShareView]:
         """Return the shares of one owner, also those that it does not use."""
+        owner = owner if self._is_shared else EVERYBODY
         return [
             _view(name, pool, owner) for name, pool in self.pools().items() if name != ANONYMOUS
         ]

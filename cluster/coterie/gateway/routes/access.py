@@ -7,6 +7,7 @@ from coterie.api.access import (
     JOB_BYTES,
     OPERATIONS,
     SHARES_SHOWN_MAX,
+    DeleteToken,
     PrincipalView,
     QuotaPage,
     RolePage,
@@ -68,6 +69,10 @@ def _set_role(request: ParsedRequest) -> SetRole:
     return SetRole(check_name(request.path["role"], "role"), rights, request.body.rate)
 
 
+def _delete_token(request: ParsedRequest) -> DeleteToken:
+    return DeleteToken(check_name(request.path["id"], "id"), request.query["revoke_sessions"])
+
+
 def _set_token(request: ParsedRequest) -> Command:
     for at, role in enumerate(request.body.roles):
         check_name(role, f"roles[{at}]")
@@ -97,6 +102,7 @@ ROUTES = routes(
         "PUT /v1/quotas/{objects}": _set_quota,
         "PUT /v1/roles/{role}": _set_role,
         "PUT /v1/tokens/{id}": _set_token,
+        "DELETE /v1/tokens/{id}": _delete_token,
     },
     # A client needs it most when it has no room for ordinary requests.
     more={"GET /v1/usage": {"lane": Lane.KEEPALIVE}},

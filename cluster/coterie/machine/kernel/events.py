@@ -63,26 +63,36 @@ class EventLog:
         first: the log has all events since this index.
     """
 
-    __slots__ = ("_entries", "_kept", "first")
+    __slots__ = ("_bytes", "_entries", "_kept", "first")
 
     def __init__(self) -> None:
-        self._entries: deque[tuple[int, list[Event]]] = deque()
-        self._kept = 0
+        self._entries: deque[tuple[int, list[Event], int]] = deque()
+        self._kept = self._bytes = 0
         self.first = 0
 
-    def add(self, index: int, events: list[Event]) -> None:
-        """Add the events of an entry."""
-        self._entries.append((index, events))
+    def add(self, index: int, events: list[Event], pool: int = 0) -> None:
+        """Add the events of an entry.
+
+        Args:
+            pool: the memory that principals share; 0 if there is no limit.
+        """
+        size = _text_bytes(events) if pool else 0
+        most = max(pool // 8, limits.EVENT_BYTES_MIN)
+        self._entries.append((index, events, size))
         self._kept += len(events)
-        while self._kept > limits.EVENTS_KEPT_MAX and len(self._entries) > 1:
-            oldest, forgotten = self._entries.popleft()
+        self._bytes += size
+        while len(self._entries) > 1 and (
+            self._kept > limits.EVENTS_KEPT_MAX or self._bytes > most
+        ):
+            oldest, forgotten, size = self._entries.popleft()
+            self._bytes -= size
             self._kept -= len(forgotten)
             self.first = oldest + 1
 
     def start(self, index: int) -> None:
         """Start after this index, because the state was loaded from a snapshot."""
         self._entries.clear()
-        self._kept = 0
+        self._kept = self._bytes = 0
         self.first = index + 1
 
     def after(self, index: int) -> Iterator[tuple[int, list[Event]]]:
@@ -91,6 +101,16 @@ class EventLog:
         for entry in reversed(self._entries):
             if entry[0] <= index:
                 break
-            later.append(entry)
+            later.append(entry[:2])
         later.reverse()
         return iter(later)
+
+
+def _text_bytes(events: list[Event]) -> int:
+    """Return the memory of the names and of the values of events, at most."""
+    size = 0
+    for event in events:
+        size += event.name.__sizeof__()
+        for _, value in event.more:
+            size += value.__sizeof__()
+    return size

@@ -175,7 +175,8 @@ class Primitive:
 
     Attributes:
         kind: name of the kind, as in ("lock", "orders").
-        names: of its objects, sorted. Whatever creates one calls `Core.full` before.
+        names: of its objects, sorted. Whatever creates one calls `Core.full` before, and adds it to
+            `Core.accounts`.
         handlers: by type of command.
         refreshers: by type of outcome, for those that contain grants; see `repeats.py`.
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).

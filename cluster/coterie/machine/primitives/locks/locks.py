@@ -162,8 +162,8 @@ class Locks(Primitive):
             return table.grant(lock, session, name, shared, command.note)
         if command.wait_ms <= 0:
             return refusal
-        if core.is_full:
-            return QueueFull("parked requests", limits.PARKED_MAX)
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
         entry = None if lock.entries is None else lock.entries.get(session.id)
         if entry is None:
             if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
@@ -362,7 +362,9 @@ class Locks(Primitive):
             return core.session_refusal(command.session)
         lock = self._by_name.get(name)
         if lock is None:
-            return core.check_session_limit(session) or core.full("locks", limits.LOCKS_MAX, name)
+            return core.check_session_limit(session) or core.full(
+                "locks", limits.LOCKS_MAX, name, kind=KIND
+            )
         own = self._table.own(session, name)
         can_upgrade = own is not None and len(lock.holders) == 1 and not lock.queue
         if can_upgrade or is_enough(own, command.shared):
@@ -405,6 +407,8 @@ class Locks(Primitive):
             name, newest, is_alone = record.name, record.token, not record.shared
             restoring.own(record.session, (KIND, record.name, ""), record.token)
             lock.holders[record.token] = _GRANT.load(record)
+            if record.note is not None:
+                restoring.session(record.session).count_note(KIND, record.note, 1)
 
     def _dump_entries(self) -> WeightedRows:
         for _, lock in self:
