@@ -23,13 +23,13 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from coterie.api.schema.durations import Length
-from coterie.client.base import BaseClient
 from coterie.client.fifos import Fifo
 from coterie.client.jobs import Job, Tube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
+from coterie.client.locks import Lock
 from coterie.client.rooms import Room
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
@@ -47,17 +47,18 @@ from coterie.client.rpc.responses import (
     TokenChecked,
 )
 from coterie.client.rpc.retry import Policy
+from coterie.client.semaphores import Semaphore
 from coterie.client.session import Session
 from coterie.client.tasks import Pool
-from coterie.client.tickets import Resource
-from coterie.client.workers.attempts import MAX_FAILURES
+from coterie.client.tickets import Claim, Resource
+from coterie.client.workers.attempts import MAX_FAILURES, AttemptLimits
 from coterie.client.workers.elections import Election
 from coterie.client.workers.runner import Runner, Task
 from coterie.client.workers.service import Handler, stop_services
 from coterie.client.workers.worker import OnError, Worker
 
 
-class Client(BaseClient):
+class Client:
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
@@ -132,6 +133,73 @@ class Client(BaseClient):
     def clock(self) -> Callable[[], int]:
         """The clock of the client, in ms."""
         return self._connection.clock
+
+    def lock(
+        self,
+        name: str,
+        *,
+        wait: Length = "30s",
+        shared: bool = False,
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> Lock:
+        """Return a lock, to be acquired by `async with` or `acquire`, or to be read by `show`.
+
+        It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
+        threads exclude each other like different clients. The arguments are those of `Session.lock`.
+
+        Examples:
+            >>> async with client.lock("orders", wait="1m") as lock:
+            ...     print(lock.state)
+            held
+        """
+        return Lock(self._managed, name, wait, shared, priority, note, on_state)
+
+    def semaphore(
+        self,
+        name: str,
+        *,
+        units: int = 1,
+        wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> Semaphore:
+        """Return a semaphore, to set or read its limit, or to acquire units like a `lock`.
+
+        The arguments are those of `Session.semaphore`.
+
+        Examples:
+            >>> await client.semaphore("gpus").set_limit(4)
+            SemaphoreSet(name='gpus', limit=4, ...)
+            >>> async with client.semaphore("gpus", units=2) as gpus:
+            ...     gpus.units
+            2
+        """
+        return Semaphore(
+            self._managed, name, units, wait=wait, priority=priority, note=note, on_state=on_state
+        )
+
+    def claim(
+        self,
+        resource: str,
+        *,
+        ticket: str | None = None,
+        wait: Length = "30s",
+        on_state: OnState | None = None,
+    ) -> Claim:
+        """Return a claim on a ticket, to be acquired like a `lock`.
+
+        The arguments are those of `Session.claim`.
+
+        Examples:
+            >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+            >>> async with client.claim("printers") as claim:
+            ...     print(claim.ticket, claim.data)
+            floor-1 10.0.0.7
+        """
+        return Claim(self._managed, resource, ticket, wait=wait, on_state=on_state)
 
     def session(
         self,
@@ -239,17 +307,8 @@ class Client(BaseClient):
             >>> await worker.run()
             welcome
         """
-        return Worker(
-            self._connection,
-            *tubes,
-            handle=handle,
-            concurrency=concurrency,
-            on_error=on_error,
-            retry=retry,
-            max_failures=max_failures,
-            max_run_time=max_run_time,
-            on_lost=on_lost,
-        )
+        limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
+        return Worker(self._connection, tubes, limits, handle, on_error, on_lost)
 
     def pool(self, name: str) -> Pool:
         """Return a pool of tasks.
@@ -298,19 +357,8 @@ class Client(BaseClient):
             >>> await runner.run()
             orders
         """
-        return Runner(
-            self._connection,
-            self._new_lease,
-            pool,
-            concurrency=concurrency,
-            ttl=ttl,
-            name=name,
-            retry=retry,
-            tick=tick,
-            max_failures=max_failures,
-            max_run_time=max_run_time,
-            on_error=on_error,
-        )
+        limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
+        return Runner(self._connection, self._new_lease, pool, limits, ttl, name, tick, on_error)
 
     def election(
         self,
@@ -339,14 +387,7 @@ class Client(BaseClient):
             leading scheduler
         """
         return Election(
-            self._connection,
-            self._new_lease,
-            group,
-            name=name,
-            value=value,
-            ttl=ttl,
-            on_elected=on_elected,
-            on_deposed=on_deposed,
+            self._connection, self._new_lease, group, name, value, ttl, on_elected, on_deposed
         )
 
     # Single requests.

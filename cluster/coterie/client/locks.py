@@ -45,7 +45,6 @@ class Lock(HeldBySession):
         self,
         session: SessionLease | ManagedSession,
         name: str,
-        *,
         wait: Length = "30s",
         is_shared: bool = False,
         priority: int = 0,

@@ -167,15 +167,7 @@ class Session:
             ...     print(lock.state)
             held
         """
-        return Lock(
-            self._lease,
-            name,
-            wait=wait,
-            is_shared=shared,
-            priority=priority,
-            note=note,
-            on_state=on_state,
-        )
+        return Lock(self._lease, name, wait, shared, priority, note, on_state)
 
     def locks(
         self,

@@ -772,6 +772,27 @@ class SyncClient(ClientMixin):
 
     _inner: Client
 
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] | None = None,
+        *,
+        policy: Policy | None = None,
+        timeout_ms: int = 10_000,
+        clock: Callable[[], int] = now_ms,
+        tls: ssl.SSLContext | str | Path | None = None,
+        token: str | Path | None = None,
+    ):
+        self._wrap(
+            Client(
+                endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
+            )
+        )
+
+    @property
+    def clock(self) -> Callable[[], int]:
+        """The clock of the client, in ms."""
+        return self._inner.clock
+
     def lock(
         self,
         name: str,
@@ -848,27 +869,6 @@ class SyncClient(ClientMixin):
         return SyncClaim(
             self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
         )
-
-    def __init__(
-        self,
-        endpoints: str | Iterable[str] | None = None,
-        *,
-        policy: Policy | None = None,
-        timeout_ms: int = 10_000,
-        clock: Callable[[], int] = now_ms,
-        tls: ssl.SSLContext | str | Path | None = None,
-        token: str | Path | None = None,
-    ):
-        self._wrap(
-            Client(
-                endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
-            )
-        )
-
-    @property
-    def clock(self) -> Callable[[], int]:
-        """The clock of the client, in ms."""
-        return self._inner.clock
 
     def session(
         self,

@@ -28,43 +28,58 @@ class TooManyFailures(Exception):
     """The handler was not called, because too many attempts have failed."""
 
 
+class AttemptLimits:
+    """How many attempts run at the same time, how long each may take, and when there is another one.
+
+    Args:
+        concurrency: number of attempts at the same time.
+        retry: pause after the first failure. It doubles with every failure, and has jitter.
+        max_failures: no further attempt after this many failures; None: no limit.
+        max_run_time: time limit of an attempt. An attempt that takes longer has failed.
+    """
+
+    def __init__(
+        self, concurrency: int, retry: Length, max_failures: int | None, max_run_time: Length | None
+    ):
+        if concurrency < 1:
+            raise ValueError(f"concurrency: {concurrency}; use 1 or more")
+        if max_failures is not None and max_failures < 1:
+            raise ValueError(f"max_failures: {max_failures}; use 1 or more, or None for no limit")
+        self.concurrency = concurrency
+        self.max_failures = max_failures
+        self.max_run_time = max_run_time
+        self._retry_ms = ms_of(retry, "retry")
+
+    def is_last(self, held: Attempt) -> bool:
+        """Return whether this is the last attempt."""
+        return self.max_failures is not None and held.failures + 1 >= self.max_failures
+
+    def retry_pause_ms(self, held: Attempt, most_ms: int) -> int:
+        """Return the pause before the next attempt if this one fails: half of its limit, or more.
+
+        Args:
+            most_ms: the longest pause, unless `retry` is longer.
+        """
+        limit_ms = min(self._retry_ms << min(held.failures, 20), max(most_ms, self._retry_ms))
+        # It differs between jobs, and is the same in each run of a test.
+        return random.Random(f"{held} {held.attempt}").randint((limit_ms + 1) // 2, limit_ms)
+
+
 class AttemptService(Service):
     """Calls handlers with jobs or tasks, several at a time.
 
     Args:
         connection: of the client.
         name: name in logs.
-        concurrency: number of attempts at the same time.
-        retry: pause after the first failure. It doubles with every failure, and has jitter.
-        retry_ms_max: the longest pause, unless `retry` is longer.
-        max_failures: no further attempt after this many failures; None: no limit.
-        max_run_time: time limit of an attempt. An attempt that takes longer has failed.
     """
 
     # How long a suspect waits for the other attempts, and how long it keeps new ones away; None: unlimited.
     _SUSPECT_WAIT_S: ClassVar[float | None] = None
     _SUSPECT_ALONE_S: ClassVar[float | None] = None
 
-    def __init__(
-        self,
-        connection: Connection,
-        name: str,
-        *,
-        concurrency: int,
-        retry: Length,
-        retry_ms_max: int,
-        max_failures: int | None,
-        max_run_time: Length | None,
-    ):
-        super().__init__(connection, name, max_run_time=max_run_time)
-        if concurrency < 1:
-            raise ValueError(f"concurrency: {concurrency}; use 1 or more")
-        if max_failures is not None and max_failures < 1:
-            raise ValueError(f"max_failures: {max_failures}; use 1 or more, or None for no limit")
-        self._concurrency = concurrency
-        self._retry_ms = ms_of(retry, "retry")
-        self._retry_ms_max = max(retry_ms_max, self._retry_ms)
-        self._max_failures = max_failures
+    def __init__(self, connection: Connection, name: str, limits: AttemptLimits):
+        super().__init__(connection, name, max_run_time=limits.max_run_time)
+        self._limits = limits
         # No new work is requested until these are done: one for each attempt that may be a suspect.
         self._suspicions: set[asyncio.Future[None]] = set()
         # The one of the last suspect that was to run alone.
@@ -72,7 +87,7 @@ class AttemptService(Service):
 
     def _start_attempt(self, held: Attempt, handler: Handler[Any]) -> asyncio.Task[None]:
         """Start a task for an attempt."""
-        if self._concurrency == 1 or not self._may_be_suspect(held):
+        if self._limits.concurrency == 1 or not self._may_be_suspect(held):
             return self._start_call(self._attempt(held, handler, None))
         suspicion = asyncio.get_running_loop().create_future()
         self._suspicions.add(suspicion)
@@ -134,10 +149,10 @@ class AttemptService(Service):
 
     async def _raise_if_blocked(self) -> None:
         """Raise `RuntimeError` if all slots stay taken by threads that have exceeded `max_run_time`."""
-        if self._max_run_ms is None or len(self._abandoned) < self._concurrency:
+        if self._max_run_ms is None or len(self._abandoned) < self._limits.concurrency:
             return
         await first_of(self._abandoned, BLOCKED_S)
-        if len(self._abandoned) >= self._concurrency:
+        if len(self._abandoned) >= self._limits.concurrency:
             blocked = ", ".join(self._abandoned.values())
             text = f"the {self._name} cannot continue: all its threads are blocked ({blocked}); restart the process"
             # The program may not await `run` for a long time.
@@ -146,17 +161,8 @@ class AttemptService(Service):
 
     def _has_failed_too_often(self, held: Attempt) -> bool:
         """Whether too many attempts have failed. They may have killed their workers."""
-        return self._max_failures is not None and held.failures >= self._max_failures
-
-    def _is_last(self, held: Attempt) -> bool:
-        """Whether this is the last attempt."""
-        return self._max_failures is not None and held.failures + 1 >= self._max_failures
-
-    def _retry_pause_ms(self, held: Attempt) -> int:
-        """Return the pause before the next attempt if this one fails: half of its limit, or more."""
-        limit_ms = min(self._retry_ms << min(held.failures, 20), self._retry_ms_max)
-        # It differs between jobs, and is the same in each run of a test.
-        return random.Random(f"{held} {held.attempt}").randint((limit_ms + 1) // 2, limit_ms)
+        most = self._limits.max_failures
+        return most is not None and held.failures >= most
 
     def _log_failure(self, held: Attempt, error: Exception, result: str) -> None:
         LOG.error("%s failed at attempt %d; %s", held, held.attempt, result, exc_info=error)

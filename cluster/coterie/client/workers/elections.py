@@ -65,12 +65,11 @@ class Election(Service):
         connection: Connection,
         new_lease: Callable[..., SessionLease],
         group: str,
-        *,
-        name: str | None = None,
-        value: str | None = None,
-        ttl: Length = "10s",
-        on_elected: Callable[[int], object] | None = None,
-        on_deposed: Callable[[int], object] | None = None,
+        name: str | None,
+        value: str | None,
+        ttl: Length,
+        on_elected: Callable[[int], object] | None,
+        on_deposed: Callable[[int], object] | None,
     ):
         super().__init__(connection, f"election of {group}")
         self._new_lease = new_lease

@@ -30,7 +30,7 @@ from coterie.client.rpc.payloads import failure_of, payload_in
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import AssignedTask, TaskToken
 from coterie.client.session import Session
-from coterie.client.workers.attempts import CRASHES, MAX_FAILURES, AttemptService, TooManyFailures
+from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
@@ -200,25 +200,13 @@ class Runner(AttemptService):
         connection: Connection,
         new_lease: Callable[..., SessionLease],
         pool: str,
-        *,
-        concurrency: int = 1,
-        ttl: Length = "30s",
-        name: str | None = None,
-        retry: Length = "1s",
-        tick: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
-        max_run_time: Length | None = None,
-        on_error: Callable[[Task | None, Exception], object] | None = None,
+        limits: AttemptLimits,
+        ttl: Length,
+        name: str | None,
+        tick: Length,
+        on_error: Callable[[Task | None, Exception], object] | None,
     ):
-        super().__init__(
-            connection,
-            f"runner of {pool}",
-            concurrency=concurrency,
-            retry=retry,
-            retry_ms_max=RETRY_MS_MAX,
-            max_failures=max_failures,
-            max_run_time=max_run_time,
-        )
+        super().__init__(connection, f"runner of {pool}", limits)
         self._new_lease = new_lease
         self._pool = pool
         self._ttl_ms = ms_of(ttl, "ttl")
@@ -318,7 +306,7 @@ class Runner(AttemptService):
         if self._suspicions and len(self._calls) > 1:
             await first_of({*self._suspicions, *self._calls})
             return
-        if len(self._abandoned) < self._concurrency:
+        if len(self._abandoned) < self._limits.concurrency:
             try:
                 tasks, given_back = await self._work(lease)
                 await self._release_stopped(lease, given_back)
@@ -349,7 +337,7 @@ class Runner(AttemptService):
         request = operations.take_tasks(
             self._pool,
             session=session.id,
-            limit=1 if self._suspicions else self._concurrency - len(self._abandoned),
+            limit=1 if self._suspicions else self._limits.concurrency - len(self._abandoned),
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
             confirm=True,
@@ -400,7 +388,7 @@ class Runner(AttemptService):
     async def _is_suspect(self, held: Task) -> bool:
         # Only at its last attempt, so that the tasks of a lost machine start again at the same time.
         shown = await self._connection.send(operations.get_task(self._pool, held.id))
-        is_last = self._is_last(held) or held.failures + 1 == shown.max_failures
+        is_last = self._limits.is_last(held) or held.failures + 1 == shown.max_failures
         return is_last and shown.last_error is not None and shown.last_error.type in CRASHES
 
     async def _failed(self, held: Task, error: Exception) -> None:
@@ -412,7 +400,8 @@ class Runner(AttemptService):
             self._log_failure(held, error, "given up")
             await self._give_up(held, error)
             return
-        is_last, pause_ms = self._is_last(held), self._retry_pause_ms(held)
+        is_last = self._limits.is_last(held)
+        pause_ms = self._limits.retry_pause_ms(held, RETRY_MS_MAX)
         result = f"retried in {roughly(pause_ms)} or later"
         if is_last:
             result = f"given up after {held.failures + 1} failures"

@@ -19,7 +19,7 @@ from coterie.client.jobs import Job, release_all, reserve
 from coterie.client.leases.renewer import call_safely
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
-from coterie.client.workers.attempts import CRASHES, MAX_FAILURES, AttemptService, TooManyFailures
+from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
@@ -48,26 +48,15 @@ class Worker(AttemptService):
     def __init__(
         self,
         connection: Connection,
-        *tubes: str,
+        tubes: tuple[str, ...],
+        limits: AttemptLimits,
         handle: Handler[Job],
-        concurrency: int = 1,
-        on_error: OnError = "release",
-        retry: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
-        max_run_time: Length | None = None,
-        on_lost: Callable[[Job], object] | None = None,
+        on_error: OnError,
+        on_lost: Callable[[Job], object] | None,
     ):
         if not tubes:
             raise ValueError("name at least one tube")
-        super().__init__(
-            connection,
-            f"worker of {', '.join(tubes)}",
-            concurrency=concurrency,
-            retry=retry,
-            retry_ms_max=RETRY_MS_MAX,
-            max_failures=max_failures,
-            max_run_time=max_run_time,
-        )
+        super().__init__(connection, f"worker of {', '.join(tubes)}", limits)
         self._tubes = tubes
         self._handle = checked(handle)
         self._on_error = on_error
@@ -106,7 +95,7 @@ class Worker(AttemptService):
     async def _update(self) -> None:
         """Start jobs, or wait until that may be possible."""
         await self._raise_if_blocked()
-        free = self._concurrency - len(self._busy)
+        free = self._limits.concurrency - len(self._busy)
         if self._suspicions or free <= 0:
             await first_of(self._suspicions or self._busy)
         else:
@@ -143,7 +132,7 @@ class Worker(AttemptService):
 
     def _may_be_suspect(self, held: Job) -> bool:
         # Not after the first failure, if possible: most workers disappear for other reasons.
-        limit = self._max_failures if held.dead_letter is None else held.dead_letter["after"]
+        limit = self._limits.max_failures if held.dead_letter is None else held.dead_letter["after"]
         return held.failures >= (1 if limit == 2 else 2)
 
     async def _is_suspect(self, held: Job) -> bool:
@@ -157,14 +146,14 @@ class Worker(AttemptService):
 
     async def _failed(self, held: Job, error: Exception) -> None:
         verdict, letter = self._verdict(held, error), held.dead_letter
-        failures, pause_ms = held.failures + 1, self._retry_pause_ms(held)
+        failures, pause_ms = held.failures + 1, self._limits.retry_pause_ms(held, RETRY_MS_MAX)
         if held.state == "free":
             self._log_failure(held, error, "its handler had ended the job")
         elif isinstance(error, TooManyFailures):
             self._log_failure(held, error, "buried")
             # Without an error, so that the job keeps that of its last attempt.
             await held.bury()
-        elif verdict == "bury" or (letter is None and self._is_last(held)):
+        elif verdict == "bury" or (letter is None and self._limits.is_last(held)):
             result = "buried" if verdict == "bury" else f"buried after {failures} failures"
             self._log_failure(held, error, result)
             await held.bury(error=error)
