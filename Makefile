@@ -41,8 +41,14 @@ demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing l
 TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope-reorder
 
 .PHONY: test
-test: lint types contracts ## lint, types, imports, and all tests except the long ones
+test: $(TESTING) ## lint, types, imports, and all tests except the long ones
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync $(VENV)/.bytecode lint types contracts
 	@$(TESTS) -m "not long" $(ARGS)
+
+# In a new clone, each worker would compile all modules at the same time. The tests report any errors.
+$(VENV)/.bytecode: $(TESTING)
+	@$(BIN)/python -m pytest --collect-only -m "not long" >/dev/null || true
+	@touch $@
 
 .PHONY: long
 long: toxiproxy programs ## the slow tests: partitions, most real clusters, browsers, recipes; CI runs them too

@@ -11,11 +11,12 @@ import random
 import re
 import signal
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from pathlib import Path
 
 import hypothesis
 import pytest
+import structlog
 
 from coterie.replication import library
 from tests.walks import FACTOR, scaled
@@ -26,7 +27,7 @@ LEFTOVER_GRACE_S = 5.0
 
 LONG = re.compile(
     r"""tests/(
-        integration/(?!test_(kills|releases|ttl)\.py)(?=.*test_)
+        integration/(?!test_kills\.py)(?=.*test_)
         | cli/run/test_work
         | client/workers/test_stopping
         | dashboard/test_(browser|files)
@@ -34,7 +35,7 @@ LONG = re.compile(
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
-        | jepsen/test_(checkers_reference|go_programs|runner|smoke|spin|stock|testbed|workloads|zoo)
+        | jepsen/test_(checkers_reference|go_programs|porcupine|runner|smoke|spin|stock|testbed|workloads|zoo)
         | launcher/test_guard
         | replication/test_starved
         | simulation/test_multilocks_workload
@@ -57,6 +58,9 @@ hypothesis.settings.register_profile(
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile("coterie")
+
+# If rich is installed, structlog takes up to a second to draw a traceback.
+structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
 # Shells start background jobs with these signals ignored, and child processes inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -116,10 +120,23 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("long")
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exclude the objects of pytest and of all modules from garbage collection.
+
+    It would take a third of the time of the imports, and it runs after each test.
+    """
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_collection_finish() -> None:
-    """Exclude all existing objects from garbage collection, which runs after each test."""
-    gc.collect()
-    gc.freeze()
+    """Remove COLUMNS from the environment."""
     # The import of readline sets it behind `os.environ`, and the command line would wrap its tables.
     os.environ.pop("COLUMNS", None)
     os.unsetenv("COLUMNS")
@@ -174,8 +191,11 @@ def _open_files() -> int:
 def _child_pids() -> set[int]:
     """Return the ids of all child processes, including zombies; none without /proc."""
     pids: set[int] = set()
-    for listing in Path("/proc/self/task").glob("*/children"):
-        # The thread may have ended.
-        with contextlib.suppress(OSError):
-            pids.update(int(pid) for pid in listing.read_text().split())
+    with contextlib.suppress(OSError):
+        for thread in os.listdir("/proc/self/task"):  # noqa: PTH208 - `glob` is slow, in every test
+            # The thread may have ended.
+            with contextlib.suppress(OSError):
+                pids.update(
+                    map(int, Path(f"/proc/self/task/{thread}/children").read_bytes().split())
+                )
     return pids

@@ -170,12 +170,11 @@ def violations(file: str, source: str) -> Iterator[str]:
         source: its text.
     """
     tree = ast.parse(source)
-    rows = [row for row in TABLE if not file.startswith(row.files or ("nowhere",))]
     found = {
         (line, row.word, row.files or "no file")
         for line, name in words(tree)
-        for row in rows
-        if matches(name, row.word)
+        for row in rows_of(name)
+        if not file.startswith(row.files)
     }
     for line, word, files in sorted(found, key=str):
         yield f"{file}:{line} uses {word}, which is allowed only in {files}"
@@ -184,9 +183,9 @@ def violations(file: str, source: str) -> Iterator[str]:
 
 
 @cache
-def matches(name: str, word: str) -> bool:
-    """Return whether a name is that of the table, or below it."""
-    return fnmatchcase(name, word) or name.startswith(f"{word}.")
+def rows_of(name: str) -> list[Row]:
+    """Return the rows that have this name, or one above it."""
+    return [row for row in TABLE if fnmatchcase(name, row.word) or name.startswith(f"{row.word}.")]
 
 
 def words(tree: ast.AST) -> Iterator[tuple[int, str]]:

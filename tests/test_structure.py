@@ -41,21 +41,20 @@ OTHER_TESTS = (
 STANDARD = frozenset({"_asdict", "_exit", "_fields", "_make", "_replace"})
 
 
-@cache
 def sources(*folders: Path) -> dict[Path, ast.Module]:
     """Return the hand-written modules in these folders, by their path in the repository."""
-    texts = {
-        path.relative_to(ROOT): path.read_text(encoding="utf-8")
-        for folder in folders
-        for path in sorted(folder.rglob("*.py"))
-    }
-    trees = {}
-    for path, text in texts.items():
-        if "do not edit" not in text.partition("\n")[0]:
-            trees[path] = ast.parse(text)
-            # The trees stay, and would make each garbage collection slower.
-            gc.freeze()
-    return trees
+    paths = [path for folder in folders for path in sorted(folder.rglob("*.py"))]
+    return {path.relative_to(ROOT): tree for path in paths if (tree := parse(path))}
+
+
+@cache
+def parse(path: Path) -> ast.Module | None:
+    """Return the syntax tree of a module; None if it is generated."""
+    text = path.read_text(encoding="utf-8")
+    tree = None if "do not edit" in text.partition("\n")[0] else ast.parse(text)
+    # The trees stay, and would make each garbage collection slower.
+    gc.freeze()
+    return tree
 
 
 def test_no_class_is_too_long() -> None:

@@ -8,12 +8,22 @@ from __future__ import annotations
 import os
 import random
 
+import pytest
+
 FACTOR = int(os.environ.get("COTERIE_WALKS", "1"))
 
 
 def scaled(count: int) -> int:
     """Return the number to run if the default is `count`."""
     return count * FACTOR
+
+
+def mostly_long(numbers: range) -> list[object]:
+    """Return the numbers of walks as parameters. `make test` runs the first quarter, `make long` the others."""
+    return [
+        pytest.param(number, marks=() if number < len(numbers) / 4 else pytest.mark.long)
+        for number in numbers
+    ]
 
 
 def walk_rng(seed: int, number: int) -> random.Random:

@@ -78,6 +78,7 @@ async def places(tmp_path: Path) -> AsyncIterator[tuple[str, str, str]]:
     ],
     ids=lambda words: words[0],
 )
+@pytest.mark.long
 async def test_every_command_uses_https(
     places: tuple[str, str, str], words: tuple[str, ...]
 ) -> None:

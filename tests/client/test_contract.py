@@ -37,14 +37,14 @@ def nodes_in(*folders: str) -> Iterator[tuple[str, ast.AST]]:
                 yield f"{path.relative_to(PACKAGE)}:{getattr(node, 'lineno', 0)}", node
 
 
-USERS_OF_THE_API = list(nodes_in("client", "cli", "launcher", "testing"))
+USERS_OF_THE_API = ("client", "cli", "launcher", "testing")
 
 
 def test_no_path_is_written_by_hand() -> None:
     paths = "|".join(re.sub(r"{\w+}", "[^/ ]+", each.path) for each in OPERATIONS)
     pattern = re.compile(rf"([A-Z]+ |{{}})?({paths})(\?\S*)?")
     found = []
-    for where, node in USERS_OF_THE_API:
+    for where, node in nodes_in(*USERS_OF_THE_API):
         match node:
             case ast.Call(func=ast.Name(id="path_of")):
                 found.append(where)
@@ -59,7 +59,7 @@ def test_no_path_is_written_by_hand() -> None:
 def test_requests_have_only_the_fields_of_their_operations() -> None:
     declared = {each.call: each for each in OPERATIONS}
     checked = 0
-    for where, node in USERS_OF_THE_API:
+    for where, node in nodes_in(*USERS_OF_THE_API):
         if not isinstance(node, ast.Call):
             continue
         is_partial = ast.unparse(node.func) == "partial"

@@ -595,6 +595,7 @@ class TestDisconnects:
             await until(lambda: api.front.connections == 0)  # type: ignore[attr-defined]
             await api.front.stop(0.0)
 
+    @pytest.mark.long
     async def test_a_thousand_waits(self, api: FrontClient) -> None:
         """Nothing is left of them."""
         fifo = await made(api, "?accept_timeout=0&wait_timeout=0")

@@ -35,6 +35,7 @@ async def test_kill_the_leader(cluster: Cluster) -> None:
         await load.grow(64)
 
 
+@pytest.mark.long
 async def test_kill_all_nodes(cluster: Cluster) -> None:
     """At the same time."""
     async with Load(cluster, clients=12, locks=3) as load:
@@ -143,6 +144,7 @@ async def test_a_session_expires_after_its_leader_was_killed(cluster: Cluster) -
     assert (late.status, late.code) == (410, "session_expired"), late
 
 
+@pytest.mark.long
 async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
     cluster: Cluster,
 ) -> None:
@@ -207,6 +209,7 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
     assert granted == [*missed, *last]
 
 
+@pytest.mark.long
 async def test_a_flipped_bit_in_a_journal_is_detected(
     cluster: Cluster,
 ) -> None:

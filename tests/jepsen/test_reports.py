@@ -223,6 +223,7 @@ def test_a_big_history_makes_a_small_page() -> None:
     assert "of 100,000 operations are dots" in Page(text).text
 
 
+@pytest.mark.long
 def test_unusual_operations_are_never_left_out() -> None:
     """The selection contains the slowest, refused and unknown operations, and has the maximum size."""
     spans = figures.spans(a_history(3, 40_000))

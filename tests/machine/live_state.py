@@ -48,6 +48,8 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
 }
 """Removes the remains of earlier states from the objects of a class, or from an attribute."""
 
+SCALARS = (str, bytes, int, float, type(None))
+
 
 def differences(original: Machine, loaded: Machine) -> Iterator[str]:
     """Describe each value that differs, among all that can be reached from the machines."""
@@ -55,7 +57,7 @@ def differences(original: Machine, loaded: Machine) -> Iterator[str]:
     counterparts: dict[int, tuple[object, object]] = {}
     while todo:
         path, one, other = todo.popleft()
-        if type(one) is not type(other) or isinstance(one, str | bytes | int | float | None):
+        if type(one) is not type(other) or isinstance(one, SCALARS):
             if one != other or type(one) is not type(other):
                 yield f"{path}: {one!r:.80} became {other!r:.80}"
         elif id(one) in counterparts:

@@ -21,7 +21,7 @@ from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
 from tests.machine.live_state import differences
 from tests.machine.snapshots import encoded_state
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 ENTRIES = 150
 WALKS = scaled(12)
@@ -241,7 +241,7 @@ class Invariants:
         assert counts.answers == number("answers")
 
 
-@pytest.mark.parametrize("number", range(WALKS))
+@pytest.mark.parametrize("number", mostly_long(range(WALKS)))
 def test_invariants(number: int, seed: int) -> None:
     walk, machine, invariants = walk_of(seed, number), Machine(level=LEVEL), Invariants()
     for index in range(1, ENTRIES + 1):
@@ -251,7 +251,7 @@ def test_invariants(number: int, seed: int) -> None:
         invariants.look(machine, answers)
 
 
-@pytest.mark.parametrize("number", range(WALKS // 2))
+@pytest.mark.parametrize("number", mostly_long(range(WALKS // 2)))
 def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int, seed: int) -> None:
     """With the same outcomes, events, digests and final state."""
     walk, machine = walk_of(seed, number), Machine(level=LEVEL)
@@ -322,7 +322,7 @@ LOW_LIMITS = {
 @pytest.mark.parametrize(
     "low", [LOW_LIMITS, {"RELEASED_PER_STEP_MAX": {2: 1}}], ids=["all", "ends"]
 )
-@pytest.mark.parametrize("number", range(WALKS // 3))
+@pytest.mark.parametrize("number", mostly_long(range(WALKS // 3)))
 def test_invariants_at_the_limits(
     number: int, low: dict[str, Any], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -352,7 +352,7 @@ def test_invariants_at_the_limits(
     assert encoded_state(copy) == encoded_state(machine)
 
 
-@pytest.mark.parametrize("number", range(WALKS))
+@pytest.mark.parametrize("number", mostly_long(range(WALKS)))
 def test_checks_predict_refusals(number: int, seed: int) -> None:
     """They do not change the state."""
     walk, machine = walk_of(seed, number), Machine(level=LEVEL)

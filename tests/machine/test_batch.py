@@ -59,7 +59,7 @@ from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
 from tests.machine.snapshots import encoded_state, reloaded
-from tests.walks import scaled
+from tests.walks import mostly_long, scaled
 
 
 def test_commands_are_carried_out_in_order_and_each_is_answered() -> None:
@@ -223,7 +223,7 @@ def test_a_batch_survives_the_wire() -> None:
     assert Batch not in SINGLE_COMMANDS
 
 
-@pytest.mark.parametrize("number", range(scaled(20)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(20))))
 def test_a_plain_batch_is_as_if_its_commands_had_come_one_by_one(number: int, seed: int) -> None:
     """A machine with batches and one with single commands have equal outcomes and states."""
     rng = random.Random(seed * 1000 + number)
@@ -240,7 +240,7 @@ def test_a_plain_batch_is_as_if_its_commands_had_come_one_by_one(number: int, se
         assert state(batched) == state(single)
 
 
-@pytest.mark.parametrize("number", range(scaled(20)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(20))))
 def test_all_or_nothing_is_just_that(number: int, seed: int) -> None:
     """Random batches: either all commands succeed, or the state is unchanged."""
     rng = random.Random(seed * 1000 + number)
@@ -299,7 +299,7 @@ def token_of(worked: Outcome) -> int:
     return worked.tasks[0].token
 
 
-@pytest.mark.parametrize("number", range(scaled(8)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(8))))
 def test_all_or_nothing_holds_for_jobs_and_tasks(number: int, seed: int) -> None:
     """Random batches: all commands take effect, or none."""
     rng = random.Random(seed * 1000 + number)

@@ -24,7 +24,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
 from tests.machine.drive import Drive
-from tests.walks import scaled
+from tests.walks import mostly_long, scaled
 
 
 def explained(drive: Drive, session: str, about: tuple[str, str] | None = None) -> Explanation:
@@ -225,7 +225,7 @@ ASKS: Mapping[str, Callable[[str, str], Command]] = {
 """Requests without a wait, by kind."""
 
 
-@pytest.mark.parametrize("number", range(8))
+@pytest.mark.parametrize("number", mostly_long(range(8)))
 def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
     """This is checked for all sessions and kinds, and for objects that do not exist."""
     rng = random.Random(seed * 1000 + number)
@@ -286,7 +286,7 @@ def test_an_explanation_beyond_a_limit_is_marked_as_incomplete(
     assert found.cycle is None or not found.cycle.is_likely
 
 
-@pytest.mark.parametrize("number", range(scaled(6)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(6))))
 def test_every_state_can_be_explained_without_changing_it(number: int, seed: int) -> None:
     """Check the explanation of every session during a random walk of all primitives.
 

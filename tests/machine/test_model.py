@@ -25,13 +25,13 @@ from coterie.wire import cbor
 from tests.machine.model import Model
 from tests.machine.snapshots import reloaded
 from tests.machine.walk import LOCKS, Walk
-from tests.walks import walk_rng
+from tests.walks import mostly_long, walk_rng
 
 WALKS = range(100)
 ENTRIES = 100
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_machine_behaves_like_the_model(number: int, seed: int) -> None:
     """All outcomes are those of the model, in the same order."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Model()
@@ -46,7 +46,7 @@ def test_the_machine_behaves_like_the_model(number: int, seed: int) -> None:
         assert machine.next_deadline_ms() == min(deadlines, default=None)
 
 
-@pytest.mark.parametrize("number", range(60))
+@pytest.mark.parametrize("number", mostly_long(range(60)))
 def test_the_machine_behaves_like_the_model_where_many_locks_are_asked_for_at_once(
     number: int, seed: int
 ) -> None:
@@ -65,7 +65,7 @@ def test_the_machine_behaves_like_the_model_where_many_locks_are_asked_for_at_on
             machine = reloaded(machine)
 
 
-@pytest.mark.parametrize("number", range(20))
+@pytest.mark.parametrize("number", mostly_long(range(20)))
 def test_the_machine_keeps_its_limits_as_the_model_does(
     number: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,7 +88,7 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
         machine = reloaded(machine)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines with the same log have equal outcomes, digests and dumps, even if one was loaded."""
     walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Machine(level=LEVEL)
@@ -104,7 +104,7 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_hold_on_every_walk(number: int, seed: int) -> None:
     """Check mutual exclusion, tokens, TTLs, the end of sessions, and exactly-once execution."""
     walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Invariants()

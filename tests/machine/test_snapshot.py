@@ -209,6 +209,7 @@ class TestRefusal:
         with pytest.raises(ValueError, match="two holders"):
             Machine.load(rows)
 
+    @pytest.mark.long
     def test_raises_nothing_but_value_errors(self, rng: random.Random) -> None:
         """Random changes are refused, or give a state that can be saved again."""
         original = plain(busy().machine.dump())

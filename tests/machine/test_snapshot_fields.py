@@ -168,6 +168,7 @@ def fields_set(command: Command) -> set[Field]:
     return {field for field, value in fields_in(command) if value != defaults.get(field, value)}
 
 
+@pytest.mark.long
 def test_all_fields_survive_a_snapshot() -> None:
     """Each field of each command is set at least once in a command that changes the state."""
     unused = {command: set(fields) for command, fields in DEFAULTS.items()}

@@ -210,6 +210,7 @@ def test_the_founder_of_a_restored_cluster_survives_the_upgrade_of_its_peer(make
     assert nodes["a"].status().level == 2
 
 
+@pytest.mark.long
 def test_an_upgrade_is_finished_after_the_set_time(make: Make) -> None:
     """The time begins when all nodes have the new version."""
     nodes = make(newest=1, finish_upgrade_after=60.0)

@@ -13,6 +13,7 @@ from coterie.replication.guard import EngineFault
 from coterie.wire.frames import Append, AppendResponse, TermNotice, VoteResponse
 from coterie.wire.members import Member, Members, decode_members, encode_members
 from tests.replication.group import Group, Make, carries, numbered
+from tests.walks import mostly_long
 
 
 def with_node(members: Members, name: str, **how: object) -> Members:
@@ -311,7 +312,7 @@ def test_the_only_voter_commits_members_when_they_are_on_its_disk(make: Make) ->
     assert synced == [engine.members_index]
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", mostly_long(range(6)))
 def test_a_random_walk_of_changes_loses_nothing(make: Make, seed: int) -> None:
     """Add, promote, demote, remove, wipe, crash and cut in any order; every commit stays."""
     rng = random.Random(seed)

@@ -42,7 +42,9 @@ def test_random_plans(first: int) -> None:
     assert summary.counts["acknowledged"] > 20 * CHUNK
 
 
-@pytest.mark.parametrize("workload", [*OTHERS, workloads.MIXED])
+@pytest.mark.parametrize(
+    "workload", [*(pytest.param(name, marks=pytest.mark.long) for name in OTHERS), workloads.MIXED]
+)
 def test_all_workloads(workload: str) -> None:
     """Single ones, and all together."""
     seeds = range(scaled(3 if workload == workloads.MIXED else 1))
@@ -91,6 +93,7 @@ def test_all_profiles(profile: str) -> None:
     check([Job(seed, profile, seconds=8.0, workload=workloads.DEFAULT) for seed in seeds])
 
 
+@pytest.mark.long
 def test_sessions_that_end_in_several_steps() -> None:
     jobs = (Job(seed, "slow-ends", seconds=12.0, workload=workloads.MIXED) for seed in range(50))
     assert any(check([job]).counts["entries with ending sessions"] > 10 for job in jobs)
@@ -104,6 +107,7 @@ def test_a_cluster_without_faults() -> None:
     assert result.counts["acknowledged"] > 50
 
 
+@pytest.mark.long
 def test_a_seed_can_be_repeated() -> None:
     """With and without a trace."""
     first = run_job(Job(11, seconds=8.0))

@@ -122,6 +122,7 @@ def test_other_types_are_refused(value: Any) -> None:
 
 
 @given(st.from_regex(PATTERN, fullmatch=True))
+@pytest.mark.long
 def test_the_documented_pattern_means_durations(text: str) -> None:
     """A matching text can only be too precise, too long or out of range."""
     try:

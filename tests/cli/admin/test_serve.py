@@ -70,6 +70,7 @@ async def test_an_unusable_data_folder_ends_with_65(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("setting", ["http", "listen", "front_sync"])
+@pytest.mark.long
 async def test_an_address_in_use_ends_with_71(tmp_path: Path, setting: str) -> None:
     """With the name of the setting, and a hint."""
     addresses = {"http": "127.0.0.1:0", "listen": "127.0.0.1:0"}
@@ -94,6 +95,7 @@ async def test_a_foreign_address_ends_with_71(tmp_path: Path) -> None:
     assert "it is not an address of this machine" in err
 
 
+@pytest.mark.long
 async def test_invalid_certificates_end_with_2(tmp_path: Path) -> None:
     """With the name of the setting."""
     junk, good = tmp_path / "junk.pem", tmp_path / "good.pem"

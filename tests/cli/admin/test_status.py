@@ -166,6 +166,7 @@ class TestCommand:
             "last backup: none since the nodes started",
         ]
 
+    @pytest.mark.long
     async def test_two_clusters_are_an_error(self) -> None:
         """Also for the doctor. Each of them is healthy."""
         async with ProxiedNode() as one, ProxiedNode() as two:

@@ -253,6 +253,7 @@ class TestLoss:
         assert code == 76
         assert f'lock "a" (token {token}) is lost: ' in err
 
+    @pytest.mark.long
     async def test_failed_renewals_are_retried(self) -> None:
         """The command is not affected."""
         async with ProxiedNode() as server:
@@ -314,6 +315,7 @@ class TestLoss:
         assert re.search(r"sent SIGKILL to .*\bsh\b", err)
 
 
+@pytest.mark.long
 class TestSemaphoreAndClaim:
     """`coterie semaphore` and `coterie claim`."""
 
@@ -405,6 +407,7 @@ class TestArguments:
 
 @pytest.mark.parametrize("wait", ["2h", "forever"])
 @pytest.mark.parametrize("command", ["lock", "locks acquire"])
+@pytest.mark.long
 async def test_a_terminal_shows_the_holder_and_the_position(command: str, wait: str) -> None:
     """The wait is longer than that of one request may be."""
     ours, theirs = os.openpty()

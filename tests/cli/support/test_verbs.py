@@ -54,6 +54,7 @@ def test_a_missing_option_is_reported_without_a_request(
     assert f"Missing option '{option}'" in ran.err
 
 
+@pytest.mark.long
 async def test_a_slow_request_is_reported_in_a_terminal() -> None:
     """The command then succeeds."""
     told = asyncio.Event()

@@ -84,6 +84,7 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
         second_waiter.cancel()
 
 
+@pytest.mark.long
 async def test_a_job_sent_into_a_forgotten_connection_arrives(
     node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -108,6 +108,7 @@ print("held")
         pytest.param(A_PROGRAM_ENDS_WITHOUT_CLOSING, "held", id="nothing is closed"),
     ],
 )
+@pytest.mark.long
 async def test_programs_under_gevent(program: str, printed: str) -> None:
     """They behave as with threads."""
     async with running_node() as served:

@@ -113,6 +113,7 @@ def test_a_finalizer_does_not_end_the_search() -> None:
     assert len(list(interrupt_each_step(use, real=True))) > 10
 
 
+@pytest.mark.long
 def test_a_lock_is_released_after_an_exception_before_any_instruction(
     client: SyncClient, session: SyncSession
 ) -> None:

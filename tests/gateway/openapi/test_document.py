@@ -11,7 +11,6 @@ import aiohttp
 import msgspec
 import pytest
 from jsonschema import Draft202012Validator
-from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from coterie.gateway.openapi import document as openapi
 from coterie.gateway.openapi.example_requests import EXAMPLES
@@ -66,6 +65,9 @@ def objects(value: Any) -> list[Any]:
 @pytest.mark.long
 def test_the_document_is_valid() -> None:
     """Check the document with an OpenAPI 3.1 validator."""
+    # Its import takes half a second.
+    from openapi_spec_validator import OpenAPIV31SpecValidator
+
     document = msgspec.json.decode(openapi.document(ROUTES, "1"))
     # The validator is slow, so repeated responses are removed.
     seen: list[Any] = []
@@ -219,6 +221,7 @@ def check(document: Any, schema: Any, value: Any, where: str) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 async def test_every_example_works_at_a_real_cluster(tmp_path: Path) -> None:
     """Send all examples to one node of a cluster of three."""
     cluster = LocalCluster(tmp_path, members_on_free_ports(3))

@@ -27,7 +27,7 @@ from tests.machine.naive import PrimitiveWalk
 from tests.machine.primitives.barrier_model import BarrierModel
 from tests.machine.snapshots import reloaded
 from tests.machine.walk_checks import ENTRIES, compare_step
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 GATE = "gate"
 
@@ -200,7 +200,7 @@ class BarrierWalk(PrimitiveWalk):
             self.entered = [*self.entered[-4:], outcome]
 
 
-@pytest.mark.parametrize("number", range(scaled(20)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(20))))
 def test_barriers_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, positions and deadlines equal those of the model, also after a snapshot."""
     walk = BarrierWalk(walk_rng(seed, number))

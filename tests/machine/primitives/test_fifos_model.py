@@ -27,7 +27,7 @@ from coterie.wire import cbor, commands
 from tests.machine.drive import listed
 from tests.machine.primitives.fifo_model import FifoModel
 from tests.machine.snapshots import encoded_state, reloaded
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(15))
 ENTRIES = 100
@@ -143,7 +143,7 @@ def same_views(machine: Machine, model: FifoModel) -> None:
             assert turn == fifos.turn(info.fifo, ticket.id, now_ms)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_fifos_behave_like_the_model(number: int, seed: int) -> None:
     """Compare all outcomes and views after each entry."""
     walk, machine, model = FifoWalk(walk_rng(seed, number)), Machine(), FifoModel()
@@ -155,7 +155,7 @@ def test_fifos_behave_like_the_model(number: int, seed: int) -> None:
         walk.read(answers)
 
 
-@pytest.mark.parametrize("number", range(scaled(5)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_fifos_keep_their_limits_like_the_model(
     number: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,7 +174,7 @@ def test_fifos_keep_their_limits_like_the_model(
         machine = reloaded(machine)
 
 
-@pytest.mark.parametrize("number", range(scaled(5)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """With equal outcomes, digests and snapshots."""
     walk = FifoWalk(walk_rng(seed, 500 + number))
@@ -191,7 +191,7 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
     assert moved.full_digest(cbor.encode) == steady.full_digest(cbor.encode)
 
 
-@pytest.mark.parametrize("number", range(scaled(5)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_the_invariants_of_a_fifo(number: int, seed: int) -> None:
     """Only the oldest ticket has its turn; tokens increase; no ticket blocks the others forever."""
     walk, machine = FifoWalk(walk_rng(seed, 900 + number)), Machine()

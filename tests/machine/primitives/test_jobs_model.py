@@ -47,7 +47,7 @@ from tests.machine.drive import listed
 from tests.machine.naive import as_modelled
 from tests.machine.primitives.job_model import JobModel
 from tests.machine.snapshots import reloaded
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(12))
 ENTRIES = 100
@@ -246,7 +246,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     assert machine.next_wall_ms() == model.next_wall_ms()
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
@@ -263,7 +263,7 @@ def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
 
 
 @pytest.mark.usefixtures("low_limits")
-@pytest.mark.parametrize("number", range(scaled(5)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
@@ -278,7 +278,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
         look_the_same(machine, model)
 
 
-@pytest.mark.parametrize("number", range(scaled(5)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
     walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
@@ -359,7 +359,7 @@ class Invariants:
             assert not is_idle, "somebody waits for a job that is there"
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
     walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(), Invariants()

@@ -26,7 +26,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import commands
 from tests.machine.drive import listed
 from tests.machine.snapshots import reloaded
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(20))
 ENTRIES = 120
@@ -210,7 +210,7 @@ def applied(machine: Machine, index: int, now_ms: int, asked: list[Command]) -> 
     return [answer.outcome for answer in machine.apply(index, LogEntry(now_ms, 0, groups))]
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
     """After each entry, compare all outcomes and the status of every place."""
     walk, machine, model = RoomWalk(walk_rng(seed, number)), Machine(), RoomModel()
@@ -240,7 +240,7 @@ def test_rooms_behave_like_the_model(number: int, seed: int) -> None:
         assert all(gap > 0 for gap in gaps)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_of_a_room(number: int, seed: int) -> None:
     """Places are assigned once, in order, and never go back; the window makes one step per interval."""
     walk, machine = RoomWalk(walk_rng(seed, 500 + number)), Machine()

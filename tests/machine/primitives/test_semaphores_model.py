@@ -30,7 +30,7 @@ from tests.machine.walk_checks import (
     compare_step,
     steps,
 )
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(20))
 NAMES = ("door", "gate")
@@ -70,7 +70,7 @@ class SemaphoreWalk(PrimitiveWalk):
             self.grants = [*self.grants[-8:], outcome]
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, views and deadlines equal those of the model."""
     walk, machine, model = (
@@ -90,13 +90,13 @@ def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
         assert counts.semaphore_waiters == sum(len(model.ordered(name)) for name in NAMES)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
     check_snapshots(SemaphoreWalk(walk_rng(seed, number)), LEVEL)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
     """Check by the events: capacity, conservation, one end per grant, increasing tokens."""
     walk, machine, checker = (
@@ -192,7 +192,7 @@ def test_the_walks_cover_every_outcome() -> None:
     }
 
 
-@pytest.mark.parametrize("number", range(scaled(8)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(8))))
 def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """The check of a command predicts its refusal, and changes nothing."""
     machine = Machine(level=LEVEL)

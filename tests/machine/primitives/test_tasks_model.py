@@ -85,7 +85,7 @@ from tests.machine.drive import listed
 from tests.machine.naive import NaiveSession, as_modelled
 from tests.machine.returns import KeptPositionsModel
 from tests.machine.snapshots import reloaded
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 POOLS = ("p", "q")
 IDS = ("a", "b", "c", "d", "e", "f", "g", "h")
@@ -1200,13 +1200,13 @@ def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
     return met
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_pools_agree_with_the_model(number: int, seed: int) -> None:
     """Also after snapshots."""
     walked(number, seed)
 
 
-@pytest.mark.parametrize("number", range(scaled(8)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(8))))
 def test_limits_agree_with_the_model(
     number: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

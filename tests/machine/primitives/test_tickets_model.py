@@ -30,7 +30,7 @@ from tests.machine.walk_checks import (
     compare_step,
     steps,
 )
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(20))
 NAMES = ("printers", "seats")
@@ -73,7 +73,7 @@ class TicketWalk(PrimitiveWalk):
             self.claims = [*self.claims[-6:], outcome]
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
     """Compare all outcomes, views and deadlines."""
     walk, machine, model = TicketWalk(walk_rng(seed, number)), Machine(), TicketModel()
@@ -94,13 +94,13 @@ def test_tickets_behave_like_the_model(number: int, seed: int) -> None:
         assert counts.resources == sum(model.exists(name) for name in NAMES)
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """With equal outcomes, digests and snapshots."""
     check_snapshots(TicketWalk(walk_rng(seed, number)))
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_ticket_has_only_one_claimant(number: int, seed: int) -> None:
     """Judged by the events alone."""
     walk, machine, checker = TicketWalk(walk_rng(seed, number)), Machine(), EventChecker()
@@ -194,7 +194,7 @@ def test_the_walks_cover_every_outcome() -> None:
     }
 
 
-@pytest.mark.parametrize("number", range(scaled(8)))
+@pytest.mark.parametrize("number", mostly_long(range(scaled(8))))
 def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """It changes nothing."""
     machine = Machine()

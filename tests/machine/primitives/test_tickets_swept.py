@@ -39,7 +39,7 @@ from coterie.machine.kernel import ksuids
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
 from tests.machine.snapshots import reloaded
-from tests.walks import scaled, walk_rng
+from tests.walks import mostly_long, scaled, walk_rng
 
 SWEEP_MS = 500
 WALKS = range(scaled(10))
@@ -367,7 +367,7 @@ def any_command(rng: random.Random, sessions: list[str]) -> Command:
     return rng.choices(made, (1, 1, 3, 3, 2, 3, 3, 2, 2, 2))[0]
 
 
-@pytest.mark.parametrize("number", WALKS)
+@pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_tickets_behave_like_those_of_ticketd(number: int, seed: int) -> None:
     """Compare all outcomes and the whole state, with snapshots in between."""
     rng = walk_rng(seed, number)
