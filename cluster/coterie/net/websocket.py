@@ -19,6 +19,7 @@ BINARY: Final = 2
 CLOSE: Final = 8
 PING: Final = 9
 PONG: Final = 10
+MESSAGES: Final = frozenset({TEXT, BINARY})
 
 # Close codes.
 NORMAL: Final = 1000
@@ -178,23 +179,24 @@ class FrameReader:
         buffer = self._buffer
         if len(buffer) < 2:
             return None
-        if (buffer[1] >= _MASKED) != self._is_masked:
-            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked, and no others")
         # With a reserved bit, the opcode is unknown.
-        opcode, is_final = buffer[0] & ~_FINAL, buffer[0] >= _FINAL
-        size, at = buffer[1] & ~_MASKED, 2
+        first, second = buffer[0], buffer[1]
+        is_final, opcode = first >= _FINAL, first % _FINAL
+        is_masked, size, at = second >= _MASKED, second % _MASKED, 2
+        if is_masked is not self._is_masked:
+            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked, and no others")
         if size >= 126:
             at = 4 if size == 126 else 10
             if len(buffer) < at:
                 return None
             size = int.from_bytes(buffer[2:at])
         self._check(opcode, is_final, size)
-        start = at + 4 if self._is_masked else at
+        start = at + 4 if is_masked else at
         end = start + size
         if len(buffer) < end:
             return None
         data = buffer[start:end]
-        payload = _xor(data, buffer[at:start]) if self._is_masked else bytes(data)
+        payload = _xor(data, buffer[at:start]) if is_masked else bytes(data)
         del buffer[:end]
         if is_final and opcode != CONTINUATION:
             return opcode, payload

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -83,14 +84,13 @@ class RouteMetrics:
     def __init__(self, method: str, route: str):
         self.method = method
         self.route = route
-        self._statuses: dict[int, int] = {}
+        self._statuses: dict[int, int] = defaultdict(int)
         self._buckets = [0] * (len(LATENCY_BUCKETS_S) + 1)
         self._sum_s = 0.0
 
     def done(self, status: int, seconds: float) -> None:
         """Count a request that ended with `status` after `seconds`."""
-        statuses = self._statuses
-        statuses[status] = statuses.get(status, 0) + 1
+        self._statuses[status] += 1
         # The upper bound belongs to the bucket.
         self._buckets[bisect_left(LATENCY_BUCKETS_S, seconds)] += 1
         self._sum_s += seconds

@@ -16,6 +16,7 @@ import io
 import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 from typing import Any, NoReturn, TypeVar
 
 import cbor2
@@ -163,19 +164,18 @@ def convert(value: object, kind: type[T]) -> T:
 
 def _decode_row(items: Sequence[bytes], max_bytes: int, max_depth: int) -> list[Any]:
     """Decode consecutive items; each must end exactly at its end."""
-    stream = io.BytesIO(b"".join(items))
+    sizes, data = list(map(len, items)), b"".join(items)
+    if max(sizes, default=0) > max_bytes:
+        raise WireError("an item is too long")
     unused = _decoders[max_depth]
     decoder = unused.pop() if unused else _new_decoder(max_depth)
-    decoder.fp = stream
-    decode_next, tell = decoder.decode, stream.tell
+    decoder.fp = stream = io.BytesIO(data)
     values: list[Any] = []
-    end = 0
-    for item in items:
-        values.append(decode_next())
-        end += len(item)
-        if tell() != end or len(item) > max_bytes:
-            raise WireError("an item is too long or incomplete")
-    if end <= _KEPT_BYTES_MAX:
+    for end in accumulate(sizes):
+        values.append(decoder.decode())
+        if stream.tell() != end:
+            raise WireError("an item is incomplete, or has trailing bytes")
+    if len(data) <= _KEPT_BYTES_MAX:
         unused.append(decoder)
     return values
 

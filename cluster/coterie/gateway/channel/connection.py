@@ -193,7 +193,7 @@ class Channel:
         self.connection.count_buffered(self._frames.buffered + message_bytes)
 
     def _receive(self, opcode: int, payload: bytes) -> None:
-        if opcode in {websocket.TEXT, websocket.BINARY}:
+        if opcode in websocket.MESSAGES:
             limit = UNIDENTIFIED_CBOR_BYTES_MAX
             if self.is_cbor and not self.is_identified and len(payload) > limit:
                 reason = (
