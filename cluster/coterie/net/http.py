@@ -645,7 +645,7 @@ class Connection(web.RequestHandler):
 
     def _has_parsed(self) -> bool:
         """Return whether aiohttp has found a head or an error that it has not handled yet."""
-        # This is the only private name of aiohttp that we use; it has no public equivalent.
+        # This private name of aiohttp has no public equivalent.
         return bool(self._messages)
 
     def _limit_buffer(self) -> None:

@@ -12,6 +12,9 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+# aiohttp has no public name for it. In Python, masking takes longer than parsing the JSON.
+from aiohttp._websocket.helpers import websocket_mask
+
 # Opcodes.
 CONTINUATION: Final = 0
 TEXT: Final = 1
@@ -106,17 +109,13 @@ def frame(opcode: int, payload: bytes, mask: bytes = b"") -> bytes:
     """Return a whole message as one frame. A client needs four random bytes as `mask`."""
     size, masked = len(payload), 0
     if mask:
-        payload, masked = mask + _xor(payload, mask), _MASKED
+        websocket_mask(mask, data := bytearray(payload))
+        payload, masked = mask + data, _MASKED
     if size < 126:
         return struct.pack("!BB", _FINAL | opcode, masked | size) + payload
     if size < 1 << 16:
         return struct.pack("!BBH", _FINAL | opcode, masked | 126, size) + payload
     return struct.pack("!BBQ", _FINAL | opcode, masked | 127, size) + payload
-
-
-def _xor(data: bytes | bytearray, mask: bytes | bytearray) -> bytes:
-    size = len(data)
-    return (int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
 
 
 def close_frame(code: int, reason: str) -> bytes:
@@ -196,7 +195,9 @@ class FrameReader:
         if len(buffer) < end:
             return None
         data = buffer[start:end]
-        payload = _xor(data, buffer[at:start]) if is_masked else bytes(data)
+        if is_masked:
+            websocket_mask(bytes(buffer[at:start]), data)
+        payload = bytes(data)
         del buffer[:end]
         if is_final and opcode != CONTINUATION:
             return opcode, payload
