@@ -12,6 +12,9 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+# aiohttp has no public name for it. In Python, masking takes longer than parsing the JSON.
+from aiohttp._websocket.helpers import websocket_mask
+
 # Opcodes.
 CONTINUATION: Final = 0
 TEXT: Final = 1
@@ -19,6 +22,7 @@ BINARY: Final = 2
 CLOSE: Final = 8
 PING: Final = 9
 PONG: Final = 10
+MESSAGES: Final = frozenset({TEXT, BINARY})
 
 # Close codes.
 NORMAL: Final = 1000
@@ -105,17 +109,13 @@ def frame(opcode: int, payload: bytes, mask: bytes = b"") -> bytes:
     """Return a whole message as one frame. A client needs four random bytes as `mask`."""
     size, masked = len(payload), 0
     if mask:
-        payload, masked = mask + _xor(payload, mask), _MASKED
+        websocket_mask(mask, data := bytearray(payload))
+        payload, masked = mask + data, _MASKED
     if size < 126:
         return struct.pack("!BB", _FINAL | opcode, masked | size) + payload
     if size < 1 << 16:
         return struct.pack("!BBH", _FINAL | opcode, masked | 126, size) + payload
     return struct.pack("!BBQ", _FINAL | opcode, masked | 127, size) + payload
-
-
-def _xor(data: bytes | bytearray, mask: bytes | bytearray) -> bytes:
-    size = len(data)
-    return (int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
 
 
 def close_frame(code: int, reason: str) -> bytes:
@@ -178,23 +178,26 @@ class FrameReader:
         buffer = self._buffer
         if len(buffer) < 2:
             return None
-        if (buffer[1] >= _MASKED) != self._is_masked:
-            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked, and no others")
         # With a reserved bit, the opcode is unknown.
-        opcode, is_final = buffer[0] & ~_FINAL, buffer[0] >= _FINAL
-        size, at = buffer[1] & ~_MASKED, 2
+        first, second = buffer[0], buffer[1]
+        is_final, opcode = first >= _FINAL, first % _FINAL
+        is_masked, size, at = second >= _MASKED, second % _MASKED, 2
+        if is_masked is not self._is_masked:
+            raise BadMessage(PROTOCOL_ERROR, "frames of a client must be masked, and no others")
         if size >= 126:
             at = 4 if size == 126 else 10
             if len(buffer) < at:
                 return None
             size = int.from_bytes(buffer[2:at])
         self._check(opcode, is_final, size)
-        start = at + 4 if self._is_masked else at
+        start = at + 4 if is_masked else at
         end = start + size
         if len(buffer) < end:
             return None
         data = buffer[start:end]
-        payload = _xor(data, buffer[at:start]) if self._is_masked else bytes(data)
+        if is_masked:
+            websocket_mask(bytes(buffer[at:start]), data)
+        payload = bytes(data)
         del buffer[:end]
         if is_final and opcode != CONTINUATION:
             return opcode, payload
