@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import runpy
+import sys
+
 import pytest
 
 from coterie.net import websocket
@@ -66,3 +69,10 @@ def test_invalid_frames(data: bytes, code: int) -> None:
     with pytest.raises(BadMessage) as raised:
         list(iter(reader.next, None))
     assert raised.value.code == code
+
+
+def test_frames_are_masked_without_the_function_of_aiohttp(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "aiohttp._websocket.helpers", None)
+    frame = runpy.run_path(websocket.__file__)["frame"]
+    for payload in (b"", b"x", bytes(range(200))):
+        assert frame(websocket.TEXT, payload, b"\x01\x80\x00\xff") == masked(0x81, payload)

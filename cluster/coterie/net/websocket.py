@@ -12,8 +12,17 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-# aiohttp has no public name for it. In Python, masking takes longer than parsing the JSON.
-from aiohttp._websocket.helpers import websocket_mask
+try:
+    # In Python, masking takes longer than parsing the JSON. The name is private, so it may disappear.
+    from aiohttp._websocket.helpers import websocket_mask
+except ImportError:
+
+    def websocket_mask(mask: bytes, data: bytearray) -> None:  # type: ignore[misc]
+        """Mask or unmask data in place."""
+        size = len(data)
+        masks = int.from_bytes((mask * (size // 4 + 1))[:size])
+        data[:] = (int.from_bytes(data) ^ masks).to_bytes(size)
+
 
 # Opcodes.
 CONTINUATION: Final = 0
