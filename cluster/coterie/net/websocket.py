@@ -17,7 +17,7 @@ try:
     from aiohttp._websocket.helpers import websocket_mask
 except ImportError:
 
-    def websocket_mask(mask: bytes, data: bytearray) -> None:  # type: ignore[misc]
+    def websocket_mask(mask: bytes, data: bytearray) -> None:
         """Mask or unmask data in place."""
         size = len(data)
         masks = int.from_bytes((mask * (size // 4 + 1))[:size])
