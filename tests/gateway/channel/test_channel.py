@@ -291,16 +291,20 @@ async def test_cancelled_commands_count_until_the_node_has_applied_them(
     assert await channel.session()
 
 
-@pytest.mark.parametrize(("count", "size", "ahead_max"), [(500, 1, 20), (16, 20_000, 2)])
+@pytest.mark.parametrize(
+    ("count", "size", "padding", "ahead_max"),
+    [(500, 1, 0, 20), (16, 20_000, 0, 2), (16, 1, 8_000, 4)],
+)
 async def test_a_keepalive_overtakes_a_flood(
-    api: Api, count: int, size: int, ahead_max: int
+    api: Api, count: int, size: int, padding: int, ahead_max: int
 ) -> None:
     other = await ChannelClient.open(api)
     [keeping] = server_side(api)
     flood = await ChannelClient.open(api)
     [flooding] = set(server_side(api)) - {keeping}
     keepalive = [[1, f"POST /v1/sessions/{await other.session()}/keepalive"]]
-    jobs = [[id, "POST /v1/tubes/t/jobs", {"body": "x" * size}] for id in range(1, count + 1)]
+    call = "POST /v1/tubes/t/jobs#" + "x" * padding
+    jobs = [[id, call, {"body": "x" * size}] for id in range(1, count + 1)]
     for channel, items in ((flooding, jobs), (keeping, keepalive)):
         channel.connection.data_received(masked(0x81, msgspec.json.encode(items)))
     assert (await flood.next(count))[0] == 201

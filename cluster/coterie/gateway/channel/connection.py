@@ -40,7 +40,7 @@ _TURN_STEPS: Final = 16
 """Frames and operations that a channel processes before the next channel has its turn."""
 
 _STEP_BYTES: Final = 1024
-"""Larger bodies, such as batches, count as several steps."""
+"""Larger operations, such as batches, count as several steps."""
 
 _URGENT_WORK_MAX: Final = 128
 """A channel with this much work of urgent commands in progress gets no turn, because the keepalives of
@@ -153,7 +153,7 @@ class Channel:
                     return False
                 elif self._items:
                     item = self._items.popleft()
-                    left -= len(item.body) // _STEP_BYTES
+                    left -= (len(item.call) + len(item.body)) // _STEP_BYTES
                     self._start(item)
                 elif (frame := self._frames.next()) is not None:
                     # In JSON, the bodies are only skipped here.

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 from urllib.parse import unquote
 
 T = TypeVar("T")
+
+_WORD_LENGTH_MAX: Final = 3 * 16
+"""Of a fixed word, with every letter encoded. Longer segments are not decoded, because that is slow."""
 
 
 class Router(Generic[T]):
@@ -40,7 +43,8 @@ class Router(Generic[T]):
         """
         branch = self._root
         for segment in path.split("/"):
-            word = unquote(segment, "latin-1") if "%" in segment else segment
+            is_encoded = "%" in segment and len(segment) <= _WORD_LENGTH_MAX
+            word = unquote(segment, "latin-1") if is_encoded else segment
             found = branch.below.get(word) or branch.below.get(None)
             if found is None:
                 return {}
