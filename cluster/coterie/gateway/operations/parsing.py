@@ -127,11 +127,15 @@ class BodyReader:
     def _fields_at(self, path: str) -> Iterable[str]:
         """Return the fields of an object in the body, such as the one at `.tasks[0]`."""
         (schema,), parts = msgspec.json.schema_components([self._kind], ref_template="{name}")
-        for name in re.findall(r"\.(\w+)|\[", path):
-            schema = parts[schema["$ref"]]["properties"][name] if name else schema["items"]
-            kinds = schema.get("anyOf", [schema])
-            schema = next(kind for kind in kinds if "$ref" in kind or "items" in kind)
-        return cast("Iterable[str]", parts[schema["$ref"]]["properties"])
+        try:
+            for step in re.finditer(r"\.(\w+)|\[", path):
+                name = step[1]
+                schema = parts[schema["$ref"]]["properties"][name] if name else schema["items"]
+                kinds = schema.get("anyOf", [schema])
+                schema = next(kind for kind in kinds if "$ref" in kind or "items" in kind)
+            return cast("Iterable[str]", parts[schema["$ref"]]["properties"])
+        except (KeyError, StopIteration):
+            return ()  # The name of the unknown field only looks like the path in an error message.
 
     def _choices(self, field: str) -> list[str]:
         """Return the valid values of a field. Its name has one meaning in the whole body."""
