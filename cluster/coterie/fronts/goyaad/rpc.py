@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from coterie.fronts.gob.decoder import Decoder, StructType, Value
+from coterie.fronts.gob.decoder import NAME_LENGTH_MAX, Decoder, StructType, Value
 from coterie.fronts.gob.encoder import Encoder
 from coterie.fronts.gob.kinds import (
     BYTES,
@@ -29,6 +29,8 @@ from coterie.fronts.gob.messages import MESSAGE_BYTES_MAX, Messages, Oversized
 
 SERVICE: Final = "RPCServer"
 METHOD_BYTES_MAX: Final = 1024
+VALUES_MAX: Final = 200
+"""In one message. Clients need fewer than 20; large types and maps would take quadratic time."""
 
 REQUEST: Final = Struct("Request", (("ServiceMethod", STRING), ("Seq", UINT)))
 RESPONSE: Final = Struct("Response", (("ServiceMethod", STRING), ("Seq", UINT), ("Error", STRING)))
@@ -70,7 +72,7 @@ class RpcReader:
 
     def __init__(self) -> None:
         self._messages = Messages()
-        self._decoder = Decoder()
+        self._decoder = Decoder(values_max=VALUES_MAX)
         self._header: tuple[str, int] | None = None
         self._has_types = False
 
@@ -186,8 +188,8 @@ def _struct(decoder: Decoder, value: Value, kind: Struct, go_name: str) -> dict[
             continue
         matched = True
         if not _fits(type_id, part):
-            go = _GO_TYPES[name]
-            raise GobError(f"gob: wrong type ({go}) for received field {remote.name}.{name}")
+            go, struct = _GO_TYPES[name], remote.name[:NAME_LENGTH_MAX]
+            raise GobError(f"gob: wrong type ({go}) for received field {struct}.{name}")
     if remote.fields and not matched:
         short = go_name.rpartition(".")[2]
         raise GobError(f"gob: type mismatch: no fields matched compiling decoder for {short}")
