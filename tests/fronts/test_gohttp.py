@@ -322,6 +322,7 @@ def test_maps_are_sorted_by_name() -> None:
         ("3μs", 3_000),
         ("0.3333333333333333333h", 1_200_000_000_000),
         ("-9223372036854775808ns", -(2**63)),
+        pytest.param(f"1.{'0' * 400}1s", 1_000_000_000, id="long fraction"),
     ],
 )
 def test_durations_are_parsed(text: str, ns: int) -> None:

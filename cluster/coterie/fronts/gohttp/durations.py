@@ -38,7 +38,7 @@ def parse(text: str, *, days: bool = False) -> int:
         days: also accept the unit `d`, 24 hours.
     """
     units = {**_UNITS, "d": DAY} if days else _UNITS
-    invalid = BadDuration(f"time: invalid duration {_quoted(text)}")
+    invalid = BadDuration(f"time: invalid duration {_quoted(text[:_LENGTH_MAX])}")
     rest = text
     negative = rest.startswith("-")
     if rest[:1] in {"-", "+"}:
@@ -67,7 +67,7 @@ def parse(text: str, *, days: bool = False) -> int:
             digits = fraction
             while int(digits) > 2**63 - 1:
                 digits = digits[:-1]
-            value += int(float(int(digits)) * (float(length) / float(10 ** len(digits))))
+            value += int(float(int(digits)) * (float(length) / float(f"1e{len(digits)}")))
         total += value
         if total > 2**63:
             raise invalid
