@@ -116,10 +116,9 @@ class _Token(NamedTuple):
     at: int
 
 
-# Python 3.11.2, as in Debian 12, finds no comment if the outer quantifier of comments is possessive.
 _TOKEN = re.compile(
     r"""
-      (?P<space>   \s++ | --[^\n]*+ | /\*(?:[^*]++|\*(?!/))*\*/ )
+      (?P<space>   \s++ | --[^\n]*+ | /\*.*?\*/ )
     | (?P<escaped> [eE]'(?:[^'\\]++|\\.|'')*+' )
     | (?P<string>  '(?:[^']++|'')*+' )
     | (?P<quoted>  "(?:[^"]++|"")++" )

@@ -164,7 +164,7 @@ def array(text: str) -> list[str | None]:
             raise _too_many_items()
         quoted, plain, end = found.groups()
         if quoted is not None:
-            items.append(_ESCAPED.sub(r"\1", quoted))
+            items.append("".join(_ESCAPED.split(quoted)))
         elif word := plain.strip():
             items.append(None if word.upper() == "NULL" else word.replace("\\", ""))
         else:
