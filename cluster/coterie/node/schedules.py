@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
+from cronsim.cronsim import Field
 
 from coterie.api.limits import CRON_TEXT_MAX, WALL_MS_MAX
 from coterie.api.tasks import SKIP, Schedule, SetSlot, SlotRequest
@@ -126,8 +127,12 @@ def _plain_cron(parts: list[str]) -> str:
         ",".join(_plain_term(term, field) for term in part.split(","))
         for part, field in zip(parts, _FIELDS[-len(parts) :], strict=True)
     )
-    if not _is_valid(cron):
-        raise ValueError(f'day of month "{parts[-3]}" does not exist in month "{parts[-2]}"')
+    try:
+        CronSim(cron, _EPOCH)
+    except CronSimError:
+        raise ValueError(
+            f'day of month "{parts[-3]}" does not exist in month "{parts[-2]}"'
+        ) from None
     if len(cron) > CRON_TEXT_MAX:
         raise ValueError(f"it has more than {CRON_TEXT_MAX} characters with its ranges expanded")
     return cron
@@ -137,7 +142,11 @@ def _plain_term(term: str, field: _CronField) -> str:
     """Return one item of a list without `?` and without a range that wraps."""
 
     def is_valid(text: str) -> bool:
-        return _is_valid(" ".join(text if each is field else "*" for each in _FIELDS))
+        try:
+            Field(_FIELDS.index(field)).parse(text.upper())
+        except (CronSimError, AssertionError):  # cronsim has an assertion that "1#2/3" violates.
+            return False
+        return True
 
     def number(text: str) -> int:
         return int(text) if text.isdecimal() else field.first + field.names.index(text)
@@ -150,14 +159,6 @@ def _plain_term(term: str, field: _CronField) -> str:
         raise ValueError(f'invalid {field.name} "{term}"; expected {field.expected}')
     values = [*range(number(found[1]), field.last + 1), *range(field.first, number(found[2]) + 1)]
     return ",".join(map(str, values[:: int(found[3] or 1)]))
-
-
-def _is_valid(cron: str) -> bool:
-    try:
-        CronSim(cron, _EPOCH)
-    except (CronSimError, AssertionError):  # cronsim has an assertion that "1#2/3" violates.
-        return False
-    return True
 
 
 def default_catchup_ms(schedule: Schedule) -> int:
@@ -289,6 +290,7 @@ def _cron(schedule: Schedule, after_ms: int) -> Iterator[int]:
         return  # After the year 9999.
 
 
+@lru_cache(maxsize=1024)  # ZoneInfo keeps only eight zones, and reads the files of others again.
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
