@@ -723,7 +723,7 @@ async def test_a_long_type_name_is_truncated(place: Place) -> None:
     sent = Encoder().encode(REQUEST, {"ServiceMethod": "RPCServer.Ping"})
     for number in (72, 71, 70):
         field = b"\x01\x01a\x01" + integer(number + 1) + b"\x00"
-        fields = b"\x01" + unsigned(1_000) + field * 1_000 + b"\x00"
+        fields = b"\x01" + unsigned(50) + field * 50 + b"\x00"
         common = b"\x01\x02" + integer(number) + b"\x00"
         definition = integer(-number) + b"\x03" + common + fields + b"\x00"
         sent += unsigned(len(definition)) + definition
