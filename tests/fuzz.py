@@ -1,6 +1,7 @@
 """The parsers that read bytes of unknown clients, as targets for the fuzzer atheris (not a dependency).
 
-`tools/fuzzer.py` runs a target. `test_fuzz.py` replays the inputs that it has found.
+`fuzzer.py` runs a target. `test_fuzz.py` replays the inputs that it has found. A target fails if it
+raises an exception, or exceeds its limits of CPU time and memory.
 """
 
 from __future__ import annotations
@@ -17,10 +18,14 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
+from coterie.api.channel import JSON, PATH
+from coterie.api.limits import CRON_TEXT_MAX
+from coterie.api.schema.levels import LEVEL
 from coterie.fronts.beanstalkd.parser import Parser
 from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
-from coterie.fronts.postgres import sql, values, wire
+from coterie.fronts.postgres import values, wire
+from coterie.fronts.postgres.sql import parse as parse_sql
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import replies
 from coterie.gateway.auth.jwts import JwtIssuers
@@ -31,19 +36,24 @@ from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.usage import Usage
-from coterie.gateway.server import NATIVE_ROUTES
+from coterie.gateway.server import NATIVE_ROUTES, GatewaySettings
 from coterie.machine.machine import Machine
-from coterie.net.websocket import BadMessage, FrameReader
+from coterie.net.websocket import BadMessage, FrameReader, handshake
+from coterie.node import schedules
 from coterie.peers.handshake import HandshakeRefused, Listener
 from coterie.testing.local_node import LocalNode
 from coterie.testing.server import QuickGateway
 from coterie.wire import commands
+from tests.fuzz_costs import Limit, Target
 from tests.gateway.test_exchange import Pipe, turns
 from tests.peers.test_handshake import NONCE_L, admission
 
 ROUTER = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
 PASSES = Passes([b"key"])
 MACHINE = Machine()
+NOW_MS = 1_800_000_000_000
+HANDSHAKE = handshake(PATH, b"A" * 22 + b"==", JSON, {"Host": "a"})
+KIB, MIB = 1 << 10, 1 << 20
 
 
 def api(data: bytes) -> None:
@@ -57,7 +67,7 @@ def api(data: bytes) -> None:
     try:
         value = route.body_reader.read(body, replies.CBOR if is_cbor else replies.JSON)
         names, parameters = route.path_reader.read(path), route.query_reader.read(query)
-        request = ParsedRequest(names, value, parameters, None, ANYBODY)
+        request = ParsedRequest(names, value, parameters, None, ANYBODY, LEVEL)
         if isinstance(route, Write):
             command = route.command(request)
             if route.seal is not None:
@@ -69,8 +79,8 @@ def api(data: bytes) -> None:
         problem.response(is_cbor)
 
 
-def fields(data: bytes) -> None:
-    """Parse the value of a field: credentials, forms and durations of Go, parameters of Postgres."""
+def credentials(data: bytes) -> None:
+    """Check an access token, and a pass of a waiting room."""
     text = data.decode("latin-1")
     first, _, rest = data.partition(b"\n")
     # The fuzzer would hardly find JSON in Base64.
@@ -82,16 +92,37 @@ def fields(data: bytes) -> None:
             raise AssertionError(_principals().find(MACHINE.access, f"Bearer {credential}"))
         except replies.Problem as problem:
             problem.response(is_cbor=False)
+
+
+def forms(data: bytes) -> None:
+    """Parse forms, paths and durations of Go."""
+    text = data.decode("latin-1")
+    first, _, rest = data.partition(b"\n")
     queries.parse(text)
     queries.atoi(text)
     queries.clean_path(text)
     queries.parse_multipart(first.decode("latin-1"), rest)
     with contextlib.suppress(durations.BadDuration):
         durations.parse(text, days=True)
+
+
+def sql(data: bytes) -> None:
+    """Parse a statement of Postgres, and a parameter."""
+    with contextlib.suppress(SqlError):
+        parse_sql(data.decode("latin-1"))
     for oid in (values.INT8, values.INT8S, values.TEXTS, values.JSONB):
         for is_binary in (False, True):
             with contextlib.suppress(SqlError):
                 values.decode(data, oid, is_binary=is_binary)
+
+
+def cron(data: bytes) -> None:
+    """Parse a cron expression, and compute its next slot as the leader does."""
+    try:
+        schedule = schedules.parse_cron(data[:CRON_TEXT_MAX].decode("latin-1"))
+    except ValueError:
+        return
+    schedules.following(schedule, NOW_MS, NOW_MS)
 
 
 @functools.cache
@@ -104,20 +135,50 @@ def _principals() -> Principals:
     return Principals([b"secret"], is_on=True, issuers=issuers)
 
 
-def http(data: bytes) -> None:
+class _Client(Pipe):
+    """Counts the responses instead of storing them."""
+
+    writes = 0
+
+    def write(self, data: bytes) -> None:
+        self.writes += 1
+        self.written += b"internal" if b'"code":"internal"' in data else b""
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        pass
+
+
+def _send(settings: GatewaySettings, *parts: bytes) -> None:
     """Send data to a gateway. It fails neither with a response nor with an entry in its log."""
 
     async def send() -> None:
-        pipe = Pipe(protocol := QuickGateway(LocalNode()).accept())
-        protocol.data_received(data)
+        # The clock stands still, so that slow steps cause no pauses.
+        protocol = QuickGateway(LocalNode(), settings, clock=lambda: 0.0).accept()
+        client = _Client(protocol)
+        for part in parts:
+            for at in range(0, len(part), 16 * KIB):
+                protocol.data_received(part[at : at + 16 * KIB])
+                writes = None
+                while writes != client.writes:
+                    writes = client.writes
+                    await turns()
+        client.close()
         await turns()
-        pipe.close()
-        await turns()
-        assert b'"code":"internal"' not in pipe.written
+        assert not client.written
 
     with capture_logs() as entries:
         asyncio.run(send())
     assert not [entry for entry in entries if entry["log_level"] == "error"]
+
+
+def http(data: bytes) -> None:
+    """Send data to a gateway without access control."""
+    _send(GatewaySettings(), data)
+
+
+def stranger(data: bytes) -> None:
+    """Send frames on a channel without a token."""
+    _send(GatewaySettings(principals=_principals()), HANDSHAKE, data)
 
 
 def websocket(data: bytes) -> None:
@@ -168,8 +229,8 @@ def postgres(data: bytes) -> None:
     messages.feed(data[1:])
     readers: Mapping[bytes, Callable[[bytes], object]] = {
         b"": wire.read_startup,
-        b"P": lambda body: sql.parse(wire.read_parse(body).text),
-        b"Q": lambda body: sql.parse(wire.FieldReader(body).text()),
+        b"P": lambda body: parse_sql(wire.read_parse(body).text),
+        b"Q": lambda body: parse_sql(wire.FieldReader(body).text()),
         b"B": wire.read_bind,
         b"E": wire.read_execute,
         b"D": wire.read_named,
@@ -188,6 +249,21 @@ def peers(data: bytes) -> None:
 
 
 TARGETS = {
-    target.__name__: target
-    for target in (api, fields, http, websocket, channel, gob, beanstalkd, postgres, peers)
+    parse.__name__: Target(parse, bytes_max, Limit(*cpu_us), Limit(*memory))
+    for parse, bytes_max, cpu_us, memory in (
+        # Base, and cost per byte: about twice that of the most expensive known input.
+        (api, MIB, (10_000, 5), (512 * KIB, 200)),
+        (credentials, 16 * KIB, (2_000, 1), (64 * KIB, 80)),
+        (forms, MIB, (8_000, 2), (256 * KIB, 160)),
+        (sql, 4 * MIB, (1_000, 8), (32 * KIB, 400)),
+        (cron, CRON_TEXT_MAX, (40_000, 0), (256 * KIB, 0)),
+        (http, 64 * KIB, (15_000, 15), (512 * KIB, 40)),
+        (stranger, MIB, (15_000, 5), (4 * MIB, 40)),
+        (websocket, MIB, (500, 1.5), (16 * KIB, 40)),
+        (channel, MIB, (2_000, 1.5), (128 * KIB, 160)),
+        (gob, 2 * MIB, (1_000, 8), (64 * KIB, 100)),
+        (beanstalkd, 64 * KIB, (500, 10), (16 * KIB, 100)),
+        (postgres, MIB, (1_000, 8), (32 * KIB, 400)),
+        (peers, 64 * KIB, (2_000, 0.1), (64 * KIB, 4)),
+    )
 }
