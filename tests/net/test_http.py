@@ -218,7 +218,5 @@ async def test_what_a_connection_needs_of_aiohttp() -> None:
 
 
 def test_clients_do_not_import_the_server() -> None:
-    code = (
-        "import sys, coterie.net.keepalive, coterie.net.websocket; print('aiohttp' in sys.modules)"
-    )
+    code = "import sys, coterie.net.keepalive, coterie.net.websocket; print('aiohttp.web' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"

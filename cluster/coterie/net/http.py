@@ -89,10 +89,12 @@ class RequestHead(msgspec.Struct, frozen=True, gc=False):
 
 def head_of(request: web.BaseRequest) -> RequestHead:
     """Return the head of a request, whose target may be absolute (RFC 9112, section 3.2.2)."""
-    fields: dict[bytes, bytes] = {}
-    for raw_name, value in request.raw_headers:
-        name = raw_name.lower()
-        fields[name] = fields[name] + b", " + value if name in fields else value
+    fields = {name.lower(): value for name, value in request.raw_headers}
+    if len(fields) < len(request.raw_headers):
+        values: dict[bytes, list[bytes]] = {}
+        for name, value in request.raw_headers:
+            values.setdefault(name.lower(), []).append(value)
+        fields = {name: b", ".join(repeated) for name, repeated in values.items()}
     url = request.rel_url
     return RequestHead(request.method, url.raw_path or "/", url.raw_query_string, fields)
 

@@ -7,7 +7,7 @@ import pytest
 from coterie.api.tasks import SlotRequest
 from coterie.node.schedules import MISSED_COUNTED_MAX, answer, following, parse_cron
 from coterie.testing.local_node import LocalNode
-from tests.gateway.conftest import MakeApi
+from tests.gateway.conftest import Api, MakeApi
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 
@@ -71,3 +71,15 @@ def test_the_leader_finds_the_last_slot_after_an_outage() -> None:
     )
     late = following(schedule, 0, 900 * DAY + 9 * HOUR)
     assert late == (900 * DAY + 3 * HOUR + 5 * MINUTE, MISSED_COUNTED_MAX)
+
+
+async def test_the_cron_expressions_of_a_request_have_a_limited_length(api: Api) -> None:
+    """Otherwise, parsing them would stop the node for seconds."""
+    tasks = [
+        {"id": str(number), "schedule": "0 0 * * " + "1," * 45 + "1"} for number in range(3_000)
+    ]
+    got = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
+    assert (got.status, got.body["field"]) == (400, "tasks")
+    put = {"call": "PUT /v1/pools/p/tasks", "tasks": tasks[:1_500]}
+    got = await api.post("/v1/batch", {"commands": [put, put]})
+    assert (got.status, got.body["field"]) == (400, "commands")

@@ -26,6 +26,7 @@ from coterie.api.batch import (
 )
 from coterie.api.rooms import RoomJoined
 from coterie.api.schema.base import Command
+from coterie.api.tasks import PutTasks
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.operation_ids import former_id
@@ -35,6 +36,7 @@ from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.rooms import with_pass
+from coterie.gateway.routes.tasks import check_cron_length
 from coterie.machine.machine import Machine
 
 
@@ -82,7 +84,7 @@ class _Calls:
         """Return the command of a batch."""
         body: BatchBody = batch.body
         commands = []
-        size = 0
+        size = cron_length = 0
         for at, fields in enumerate(body.commands):
             command = self._command(at, dict(fields), batch.level)
             if type(command) not in SINGLE_COMMANDS:
@@ -100,6 +102,9 @@ class _Calls:
                     f"commands[{at}].wait",
                     "is not allowed in a batch, which never waits; leave it out",
                 )
+            if isinstance(command, PutTasks):
+                cron_length += sum(len(new.schedule.cron) for new in command.tasks if new.schedule)
+                check_cron_length(cron_length, "commands")
             answer_bytes = ANSWER_BYTES_MAX.get(type(command), 0)
             size += answer_bytes
             if size > limits.BATCH_ANSWER_BYTES_MAX:

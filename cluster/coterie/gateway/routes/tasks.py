@@ -53,6 +53,9 @@ CATCHUP_MS_MIN: Final = 1_000
 JITTER_MS_MAX: Final = 24 * 3_600_000
 YEAR_MS: Final = 366 * 24 * 3_600_000
 
+CRON_LENGTH_MAX: Final = 256 * 1024
+"""Of all cron expressions in one request, because a node parses them in one step."""
+
 _BYTES_PER_WEIGHT: Final = 256
 
 
@@ -61,6 +64,10 @@ def put(request: ParsedRequest) -> PutTasks:
     body: PutTasksBody = request.body
     ids: set[str] = set()
     tasks = []
+    given = (task.schedule for task in body.tasks if task.schedule is not None)
+    check_cron_length(
+        sum(len(one if isinstance(one, str) else one.cron or "") for one in given), "tasks"
+    )
     for index, task in enumerate(body.tasks):
         field = f"tasks[{index}]"
         if task.id in ids:
@@ -68,6 +75,15 @@ def put(request: ParsedRequest) -> PutTasks:
         ids.add(task.id)
         tasks.append(_new_task(task, field, request.level))
     return PutTasks(name_in(request, "pool"), tuple(tasks), body.replace, body.cap, body.give_back)
+
+
+def check_cron_length(length: int, field: str) -> None:
+    """Refuse a request whose cron expressions together have more than `CRON_LENGTH_MAX` characters."""
+    if length > CRON_LENGTH_MAX:
+        raise bad_request(
+            field,
+            f"have more than {CRON_LENGTH_MAX:,} characters of cron; divide them into several requests",
+        )
 
 
 def _new_task(task: TaskToPut, field: str, level: int) -> NewTask:
