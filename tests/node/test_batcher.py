@@ -22,6 +22,11 @@ def request(seq: int, size: int = 0, key: str | None = None) -> ForwardedRequest
     return ForwardedRequest(seq, body, key, None)
 
 
+def add(batcher: Batcher, origin: Origin, ack: int, one: ForwardedRequest) -> bool:
+    """Return whether a request was accepted."""
+    return not batcher.add(origin, ack, [one])
+
+
 def sealed(batcher: Batcher, now_ms: int = 5, wall_ms: int = 9) -> tuple[LogEntry, int]:
     """Return the next entry as every node decodes it, and the number of its requests."""
     payload, count = batcher.seal(now_ms, wall_ms)
@@ -37,7 +42,7 @@ def test_an_entry_carries_its_time_and_all_that_waited_in_order() -> None:
     """Requests of an origin are together, and origins are in the order of their first request."""
     batcher = Batcher()
     for origin, seq in [(B, 4), (A, 1), (B, 5), (C, 9), (A, 2)]:
-        assert batcher.add(origin, 1, request(seq))
+        assert add(batcher, origin, 1, request(seq))
     assert len(batcher) == 5
     entry, count = sealed(batcher)
     assert (entry.now_ms, entry.wall_ms, count) == (5, 9, 5)
@@ -56,37 +61,37 @@ def test_an_empty_batcher_seals_a_timer_entry() -> None:
 def test_a_full_queue_refuses_by_number() -> None:
     """No entry contains the refused request."""
     batcher = Batcher(requests_max=2)
-    assert [batcher.add(A, 1, request(seq)) for seq in (1, 2, 3)] == [True, True, False]
+    assert [add(batcher, A, 1, request(seq)) for seq in (1, 2, 3)] == [True, True, False]
     assert numbers(sealed(batcher)[0]) == [("a", [1, 2])]
-    assert batcher.add(A, 1, request(3))
+    assert add(batcher, A, 1, request(3))
 
 
 def test_a_full_queue_refuses_by_bytes_and_has_room_again_after_sealing() -> None:
     """The size includes keys and overhead."""
     batcher = Batcher(bytes_max=1000)
-    assert batcher.add(A, 1, request(1, 700, key="k" * 200))
-    assert not batcher.add(A, 1, request(2, 100))
-    assert batcher.add(A, 1, request(3, 1))
-    assert not batcher.add(A, 1, request(2, 100))
+    assert add(batcher, A, 1, request(1, 700, key="k" * 200))
+    assert not add(batcher, A, 1, request(2, 100))
+    assert add(batcher, A, 1, request(3, 1))
+    assert not add(batcher, A, 1, request(2, 100))
     sealed(batcher)
-    assert batcher.add(A, 1, request(2, 900))
+    assert add(batcher, A, 1, request(2, 900))
     batcher.clear()
-    assert batcher.add(A, 1, request(4, 900))
+    assert add(batcher, A, 1, request(4, 900))
 
 
 def test_clients_cannot_fill_the_queue_for_internal_commands() -> None:
     """Internal commands are accepted when clients are refused, up to a separate limit."""
     batcher = Batcher(requests_max=2)
-    assert [batcher.add(A, 1, request(seq)) for seq in (1, 2, 3)] == [True, True, False]
+    assert [add(batcher, A, 1, request(seq)) for seq in (1, 2, 3)] == [True, True, False]
     internal = [ForwardedRequest(seq, b"x", internal=True) for seq in (4, 5, 6)]
-    assert [batcher.add(A, 1, one) for one in internal] == [True, True, False]
+    assert [add(batcher, A, 1, one) for one in internal] == [True, True, False]
 
 
 def test_a_refused_request_moves_no_acknowledgement() -> None:
     """Only requests in an entry update the acknowledgement of their origin."""
     batcher = Batcher(requests_max=1)
-    batcher.add(A, 3, request(3))
-    assert not batcher.add(A, 9, request(9))
+    add(batcher, A, 3, request(3))
+    assert not add(batcher, A, 9, request(9))
     assert sealed(batcher)[0].groups[0].ack == 3
 
 
@@ -105,7 +110,7 @@ def test_an_entry_is_bounded_and_the_rest_waits_for_the_next(
     """A request that exceeds the limit is the only one of its queue."""
     batcher = Batcher(**bounds)
     for seq, size in enumerate(sizes, start=1):
-        assert batcher.add(A, 1, request(seq, size))
+        assert add(batcher, A, 1, request(seq, size))
     counts, seen = [], []
     for _ in expected:
         entry, count = sealed(batcher)
@@ -119,10 +124,10 @@ def test_a_busy_origin_does_not_overtake_the_others() -> None:
     """Entries are filled in order of arrival, whatever the share of each origin."""
     batcher = Batcher(entry_work_max=4)
     for seq in range(1, 4):
-        batcher.add(A, 1, request(seq))
-    batcher.add(B, 1, request(50))
+        add(batcher, A, 1, request(seq))
+    add(batcher, B, 1, request(50))
     for seq in range(4, 9):
-        batcher.add(A, 1, request(seq))
+        add(batcher, A, 1, request(seq))
     assert numbers(sealed(batcher)[0]) == [("a", [1, 2, 3]), ("b", [50])]
     assert numbers(sealed(batcher)[0]) == [("a", [4, 5, 6, 7])]
 
@@ -132,18 +137,18 @@ def test_the_newest_acknowledgement_of_an_origin_goes_with_it() -> None:
     nothing.
     """
     batcher = Batcher()
-    batcher.add(A, 4, request(5))
-    batcher.add(A, 6, request(7))
-    batcher.add(A, 5, request(6))
-    batcher.add(B, 2, request(2))
+    add(batcher, A, 4, request(5))
+    add(batcher, A, 6, request(7))
+    add(batcher, A, 5, request(6))
+    add(batcher, B, 2, request(2))
     assert [(group.origin, group.ack) for group in sealed(batcher)[0].groups] == [(A, 6), (B, 2)]
 
 
 def test_acknowledgements_outlast_a_partial_entry() -> None:
     """The remaining requests keep them."""
     batcher = Batcher(entry_work_max=1)
-    batcher.add(A, 4, request(5))
-    batcher.add(B, 8, request(9))
+    add(batcher, A, 4, request(5))
+    add(batcher, B, 8, request(9))
     assert [(g.origin, g.ack) for g in sealed(batcher)[0].groups] == [(A, 4)]
     assert [(g.origin, g.ack) for g in sealed(batcher)[0].groups] == [(B, 8)]
 
@@ -151,22 +156,22 @@ def test_acknowledgements_outlast_a_partial_entry() -> None:
 def test_two_boots_of_a_node_are_two_origins() -> None:
     """Their request numbers are independent."""
     batcher = Batcher()
-    batcher.add(Origin("a", 1), 9, request(9))
-    batcher.add(Origin("a", 2), 1, request(1))
+    add(batcher, Origin("a", 1), 9, request(9))
+    add(batcher, Origin("a", 2), 1, request(1))
     assert [(g.origin.boot, g.ack) for g in sealed(batcher)[0].groups] == [(1, 9), (2, 1)]
 
 
 def test_an_origin_without_acknowledgement_is_taken_too() -> None:
     """A peer may send 0, and no message of a peer may stop the leader."""
     batcher = Batcher()
-    batcher.add(A, 0, request(1))
+    add(batcher, A, 0, request(1))
     assert [(g.origin, g.ack) for g in sealed(batcher)[0].groups] == [(A, 0)]
 
 
 def test_clearing_forgets_everything() -> None:
     """A former leader creates no entry from its queue."""
     batcher = Batcher()
-    batcher.add(A, 4, request(5))
+    add(batcher, A, 4, request(5))
     batcher.clear()
     assert len(batcher) == 0
     assert sealed(batcher)[0].groups == ()
@@ -177,10 +182,10 @@ def test_urgent_and_ordinary_requests_do_not_wait_for_large_ones() -> None:
     batcher = Batcher(entry_work_max=1_000)
     large = commands.encode(Batch((KeepAlive("s"),)))
     for seq in range(1, 4):
-        batcher.add(A, 1, ForwardedRequest(seq, large, work=1_000))
-    batcher.add(A, 1, ForwardedRequest(4, commands.encode(AcquireLock("s", "a"))))
-    batcher.add(A, 1, ForwardedRequest(5, commands.encode(ReleaseTasks("s", "a", ()))))
-    batcher.add(A, 1, ForwardedRequest(6, commands.encode(KeepAlive("s"))))
+        add(batcher, A, 1, ForwardedRequest(seq, large, work=1_000))
+    add(batcher, A, 1, ForwardedRequest(4, commands.encode(AcquireLock("s", "a"))))
+    add(batcher, A, 1, ForwardedRequest(5, commands.encode(ReleaseTasks("s", "a", ()))))
+    add(batcher, A, 1, ForwardedRequest(6, commands.encode(KeepAlive("s"))))
     assert numbers(sealed(batcher)[0]) == [("a", [5, 6, 4, 1])]
 
 
@@ -188,14 +193,14 @@ def test_large_requests_pause_only_while_there_are_ordinary_ones() -> None:
     """For twice the time that they took."""
     batcher = Batcher()
     for seq in range(1, 5):
-        batcher.add(A, 1, ForwardedRequest(seq, b"x", work=1_000))
-    batcher.add(A, 1, ForwardedRequest(5, commands.encode(AcquireLock("s", "a"))))
+        add(batcher, A, 1, ForwardedRequest(seq, b"x", work=1_000))
+    add(batcher, A, 1, ForwardedRequest(5, commands.encode(AcquireLock("s", "a"))))
     assert sealed(batcher, 100)[1] == 2
     batcher.applied(99, 101)
     assert sealed(batcher, 120)[1] == 0
     batcher.applied(100, 130)
     assert batcher.due_ms == 190
-    batcher.add(A, 1, request(6))
+    add(batcher, A, 1, request(6))
     assert batcher.due_ms == 0
     assert numbers(sealed(batcher, 189)[0]) == [("a", [6])]
     assert numbers(sealed(batcher, 190)[0]) == [("a", [2])]
@@ -207,9 +212,9 @@ def test_large_requests_do_not_fill_the_queue_of_others() -> None:
     """Each kind has its own limit."""
     batcher = Batcher(requests_max=1)
     large = [ForwardedRequest(seq, b"x", work=1_000) for seq in (1, 2)]
-    assert [batcher.add(A, 1, one) for one in large] == [True, False]
-    assert batcher.add(A, 1, ForwardedRequest(3, commands.encode(AcquireLock("s", "a"))))
-    assert batcher.add(A, 1, request(4))
+    assert [add(batcher, A, 1, one) for one in large] == [True, False]
+    assert add(batcher, A, 1, ForwardedRequest(3, commands.encode(AcquireLock("s", "a"))))
+    assert add(batcher, A, 1, request(4))
 
 
 def of(principal: str, seq: int, work: int = 1) -> ForwardedRequest:
@@ -219,8 +224,8 @@ def of(principal: str, seq: int, work: int = 1) -> ForwardedRequest:
 def test_a_principal_does_not_wait_behind_the_requests_of_another() -> None:
     batcher = Batcher(entry_work_max=10)
     for seq in range(1, 101):
-        batcher.add(A, 1, of("flood", seq))
-    batcher.add(B, 1, of("ann", 1))
+        add(batcher, A, 1, of("flood", seq))
+    add(batcher, B, 1, of("ann", 1))
     assert numbers(sealed(batcher)[0]) == [("a", [1, 2, 3, 4, 5]), ("b", [1])]
     assert numbers(sealed(batcher)[0]) == [("a", [*range(6, 16)])]
 
@@ -228,12 +233,12 @@ def test_a_principal_does_not_wait_behind_the_requests_of_another() -> None:
 def test_principals_take_turns_with_requests_that_fill_an_entry() -> None:
     batcher = Batcher()
     for seq, principal in enumerate("aaabbc", 1):
-        batcher.add(A, 1, of(principal, seq, work=1_000))
+        add(batcher, A, 1, of(principal, seq, work=1_000))
     assert [numbers(sealed(batcher)[0])[0][1] for _ in range(6)] == [[1], [4], [6], [2], [5], [3]]
 
 
 @pytest.mark.parametrize("limit", [{"requests_max": 16}, {"bytes_max": 16 * 52}])
 def test_a_principal_has_a_share_of_a_queue(limit: dict[str, int]) -> None:
     batcher = Batcher(**limit)
-    accepted = [sum(batcher.add(A, 1, of(name, seq)) for seq in range(20)) for name in "abc"]
+    accepted = [sum(add(batcher, A, 1, of(name, seq)) for seq in range(20)) for name in "abc"]
     assert accepted == [8, 4, 2]

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict, deque
+from collections.abc import Sequence
 from typing import TypeAlias
 
 from coterie.api.contract import COMMANDS
@@ -125,8 +126,6 @@ class Batcher:
         self._urgent, self._ordinary, self._large = self._queues = _Queue(), _Queue(), _Queue()
         # `ack` and `delivered` by origin.
         self._acks: dict[Origin, tuple[int, int]] = {}
-        # The last acknowledgement stored: consecutive requests often have the same origin.
-        self._noted: tuple[Origin, int, int] | None = None
         # Cluster times: of the last entries with ordinary and with large requests, and the end of the pause.
         # That is infinite until the large ones are applied.
         self._ordinary_ms = self._large_ms = self._pause_ends_ms = -math.inf
@@ -146,41 +145,39 @@ class Batcher:
         if self._pause_ends_ms == math.inf and entry_ms >= self._large_ms:
             self._pause_ends_ms = now_ms + min(_PAUSE * (now_ms - self._large_ms), _PAUSE_MS_MAX)
 
-    def add(self, origin: Origin, ack: int, request: ForwardedRequest, delivered: int = 0) -> bool:
-        """Queue one request. Return False if the queue is full; the request certainly does not
-        happen.
-        """
-        body = request.body
-        size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
-        if request.work > _WORK_LARGE or size > _BYTES_LARGE:
-            queue = self._large
-        elif body[1:2] in _URGENT or body[1:3] in _URGENT or request.internal:
-            queue = self._urgent
-        else:
-            queue = self._ordinary
-        principal = request.principal
-        room = 2 if request.internal else 1
-        free, free_bytes = (
-            room * self._requests_max - queue.count,
-            room * self._bytes_max - queue.bytes,
-        )
-        if free <= 0 or size > free_bytes:
-            return False
-        line = queue.lines.get(principal)
-        if line is None:
-            line = queue.lines[principal] = _Line()
-        elif principal and (len(line.requests) >= free or line.bytes >= free_bytes):
-            return False
-        line.requests.append((origin, request, size))
-        line.bytes += size
-        queue.count += 1
-        queue.bytes += size
-        noted = self._noted
-        if noted is None or noted[0] is not origin or noted[1] != ack or noted[2] != delivered:
-            self._noted = origin, ack, delivered
+    def add(
+        self, origin: Origin, ack: int, requests: Sequence[ForwardedRequest], delivered: int = 0
+    ) -> list[int]:
+        """Queue requests. Return the numbers of those that do not fit; they certainly do not happen."""
+        refused = []
+        for request in requests:
+            body, principal = request.body, request.principal
+            size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
+            if request.work > _WORK_LARGE or size > _BYTES_LARGE:
+                queue = self._large
+            elif body[1:2] in _URGENT or body[1:3] in _URGENT or request.internal:
+                queue = self._urgent
+            else:
+                queue = self._ordinary
+            free, free_bytes = self._requests_max - queue.count, self._bytes_max - queue.bytes
+            line = queue.lines.get(principal)
+            if request.internal:
+                free, free_bytes = free + self._requests_max, free_bytes + self._bytes_max
+            elif principal and line is not None:
+                free, free_bytes = free - len(line.requests), free_bytes - line.bytes
+            if free <= 0 or size > free_bytes:
+                refused.append(request.seq)
+                continue
+            if line is None:
+                line = queue.lines[principal] = _Line()
+            line.requests.append((origin, request, size))
+            line.bytes += size
+            queue.count += 1
+            queue.bytes += size
+        if len(refused) < len(requests):
             known = self._acks.get(origin, (0, 0))
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
-        return True
+        return refused
 
     def seal(
         self, now_ms: int, wall_ms: int, *, level: int = levels.LEVEL, memory_pool: int = 0
@@ -216,7 +213,7 @@ class Batcher:
             encoded.append(EncodedGroup(origin, ack, group, delivered))
         payload = batch.encode(now_ms, wall_ms, encoded, level=level, memory_pool=memory_pool)
         if not len(self):
-            self._forget_acks()
+            self._acks.clear()
         return payload, count
 
     def clear(self) -> None:
@@ -225,8 +222,4 @@ class Batcher:
         """
         self._urgent, self._ordinary, self._large = self._queues = _Queue(), _Queue(), _Queue()
         self._pause_ends_ms = -math.inf
-        self._forget_acks()
-
-    def _forget_acks(self) -> None:
         self._acks.clear()
-        self._noted = None

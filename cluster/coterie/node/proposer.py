@@ -79,12 +79,8 @@ class Proposer:
         """Queue the requests of a follower, and report those that do not fit."""
         if not self._engine.is_leader:
             return  # The sender repeats them to the next leader.
-        origin, ack = Origin(peer, forward.boot), forward.ack
-        refused = [
-            request.seq
-            for request in forward.requests
-            if not self.batcher.add(origin, ack, request, forward.delivered)
-        ]
+        origin = Origin(peer, forward.boot)
+        refused = self.batcher.add(origin, forward.ack, forward.requests, forward.delivered)
         if refused:
             self._send(peer, ForwardRefused(forward.boot, tuple(refused), errors.Overloaded.code))
 

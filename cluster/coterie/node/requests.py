@@ -272,8 +272,8 @@ class Requests:
             for request in requests:
                 counters.commands_resent += request.attempts > 0
                 pending.mark_sent(request, now)
-                if not self._batcher.add(origin, ack, request.encoded, applied):
-                    self._refuse(request.encoded.seq)
+            for seq in self._batcher.add(origin, ack, [one.encoded for one in requests], applied):
+                self._refuse(seq)
             return
         part: list[ForwardedRequest] = []
         size = 0
