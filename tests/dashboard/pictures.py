@@ -39,9 +39,11 @@ async def take(cluster: ProcessCluster) -> None:
     api = Api.at("127.0.0.1", int(url.rpartition(":")[2]), session)
     async with contextlib.AsyncExitStack() as stack, open_page() as page:
         stack.push_async_callback(api.close)
+        token = {"roles": ["admin"], "digest": hashlib.sha256(b"s").hexdigest()}
+        for name in ("ada", "shop"):
+            await api.call("PUT", f"/v1/tokens/{name}", token | {"principal": name})
+        session.headers["Authorization"] = "Bearer ct_shop_s"
         shop = await Shop(api, pace_s=1.0).fill()
-        token = {"principal": "ada", "roles": ["admin"], "digest": hashlib.sha256(b"s").hexdigest()}
-        await api.call("PUT", "/v1/tokens/ada", token)
         await api.get("/v1/cluster/backup")
         await page.set_viewport_size({"width": 1200, "height": 600})
         await page.goto(url)
