@@ -47,6 +47,11 @@ def is_stranger(owner: str) -> bool:
     return STRANGERS in owner
 
 
+def group_of(owner: str) -> str:
+    """Return the owner for `Turns` in which all strangers together count as one principal."""
+    return STRANGERS if is_stranger(owner) else owner
+
+
 def share(used: int, free: int) -> int:
     """Return how much an owner may have of a pool, given what it has now and what is free."""
     return (used + free) // 2

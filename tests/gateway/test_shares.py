@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
 from collections.abc import Callable
 from typing import Any
@@ -13,9 +14,11 @@ from coterie.api.jobs import PutJob
 from coterie.api.sessions import KeepAlive
 from coterie.errors import ShareExceeded
 from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.channel.connection import ChannelExchange
 from coterie.gateway.operations import scheduler
 from coterie.gateway.operations.scheduler import TimeShare
 from coterie.node.pending import ignore_reply
+from coterie.shares import stranger
 from tests.gateway.auth.test_access import SECRET, Caller, client
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
@@ -71,7 +74,7 @@ async def test_watches_are_shared(make_api: MakeApi) -> None:
 
 async def test_large_requests_count_in_bytes(make_api: MakeApi) -> None:
     """Also their heads, which stay in memory while they wait."""
-    api, root, ann, _ = await tenants(make_api, memory_max=32 * 40_000)
+    api, root, ann, _ = await tenants(make_api, memory_max=16 * 40_000)
     channel = await ChannelClient.open(api, headers=ann.headers)
     padded = {"traceparent": "x" * 8_000}
     await channel.send(*([id, RESERVE, {"wait": "1h"}, None, padded] for id in (1, 2, 3)))
@@ -142,7 +145,7 @@ async def test_a_role_limits_the_rate_but_not_the_leases(make_api: MakeApi) -> N
     puts = {"commands": [{"call": "POST /v1/tubes/t/jobs", "body": "x"}] * 30}
     assert (await eve.call("POST /v1/batch", puts)).status == 200
     assert (await eve.call("GET /v1/locks")).headers["Retry-After"] == "10"
-    now[0] = 11.0
+    await root.call("PUT /v1/roles/slow", {"rights": [], "rate": 40})
     assert (await eve.call("GET /v1/locks")).status == 200
 
 
@@ -181,6 +184,32 @@ async def test_an_owner_pauses_after_a_slow_step() -> None:
         time.add("fast", key, lambda: step("fast", 0.01))
     await until(lambda: len(done) == 4)
     assert (done, len(time.turns)) == (["slow", "fast", "fast", "fast"], 2)
+
+
+async def test_strangers_together_have_the_time_of_one_principal() -> None:
+    now, done = [0.0], []
+    time = TimeShare(asyncio.get_running_loop(), lambda: now[0])
+
+    def step(name: str) -> None:
+        now[0] += 0.001
+        done.append(name)
+
+    for key in range(100):
+        time.add(stranger(f"10.0.0.{key}"), key, lambda: step("stranger"))
+    time.add("ann", 0, lambda: step("ann"))
+    await until(lambda: len(done) == 101)
+    assert done.index("ann") == 1
+
+
+async def test_a_channel_keeps_no_requests_for_its_pushes(make_api: MakeApi) -> None:
+    """Their header fields may be large, and would count for no principal."""
+    api, _, ann, _ = await tenants(make_api)
+    channel = await ChannelClient.open(api, headers=ann.headers)
+    for _ in range(20):
+        await channel.session()
+    gc.collect()
+    kept = [each for each in gc.get_objects() if type(each) is ChannelExchange]
+    assert sum(each.channel in api.gateway._channels.channels for each in kept) <= 1
 
 
 async def test_writes_count_until_they_are_applied(solo: Callable[[], SoloNode]) -> None:

@@ -123,11 +123,20 @@ def test_strangers_are_closed_before_an_idle_client_with_a_token() -> None:
 def test_new_connections_have_a_second_to_send_a_token() -> None:
     now = [0.0]
     connections = Limits(limit=64, head_timeout_s=5.0, clock=lambda: now[0], has_principals=True)
-    burst = [connect(connections, A) for _ in range(30)]
-    assert all(connections.identify(connection, "ann") for connection in burst[:20])
+    burst = [connect(connections, A) for _ in range(40)]
+    assert all(connections.identify(connection, "ann") for connection in burst[:30])
     now[0] = 1.0
     connections.sweep()
-    assert [one.is_closed for one in burst] == [False] * 20 + [True] * 6 + [False] * 4
+    assert [one.is_closed for one in burst] == [False] * 30 + [True] * 6 + [False] * 4
+
+
+def test_connections_without_a_token_stay_while_half_of_the_pool_is_free() -> None:
+    now = [0.0]
+    connections = Limits(limit=64, head_timeout_s=5.0, clock=lambda: now[0], has_principals=True)
+    pooled = [connect(connections, A) for _ in range(32)]
+    now[0] = 60.0
+    connections.sweep()
+    assert not any(one.is_closed for one in pooled)
 
 
 def test_a_principal_has_a_share_of_the_connections() -> None:

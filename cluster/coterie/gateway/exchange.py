@@ -24,7 +24,7 @@ from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check, check_command
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
-from coterie.gateway.operations.context import Context
+from coterie.gateway.operations.context import Context, Credentials
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.route import (
@@ -201,16 +201,16 @@ class Exchange(ABC):
     def _authorize(self, request: ParsedRequest, command: Command | None = None) -> ParsedRequest:
         """Check the rights of the client, and return the request as the client may make it."""
         if self._is_guarded and self._context.principals.is_on:
-            request, self._needs = check(self._context.node.machine, self._route, request, command)
             if request.principal.rate is not None:
                 self._count_rate(request.principal.rate, command)
+            request, self._needs = check(self._context.node.machine, self._route, request, command)
             self._command, self._may_have_effect = command, True
         return request
 
     def _count_rate(self, rate: int, command: Command | None) -> None:
         """Count the request, or each command of a batch. Leases must not depend on the rate."""
         commands = command.commands if isinstance(command, Batch) else (command,)
-        if number := sum(one is None or not (one.is_urgent or one.renews) for one in commands):
+        if number := sum(one is None or not one.is_urgent for one in commands):
             self._context.admission.count_rate(self.owner, rate, number, self._started)
 
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
@@ -523,7 +523,7 @@ class Exchange(ABC):
         while True:
             watcher.woken.clear()
             data = await self._chunk(watcher)
-            if self.has_new_rights():
+            if context.has_new_rights(self.credentials()):
                 return NEW_RIGHTS
             if data:
                 return data
@@ -549,17 +549,10 @@ class Exchange(ABC):
         finally:
             self._context.scheduler.cancel(self)
 
-    def has_new_rights(self) -> bool:
-        """Return whether the token of the request has other rights now, or is no longer valid."""
-        if not self._is_guarded:
-            return False
-        try:
-            return (
-                self._context.principal_of(self._head, self.connection).rights
-                != self._principal.rights
-            )
-        except Problem:
-            return True
+    def credentials(self) -> Credentials:
+        """Return how the client has identified itself, for checks after the response."""
+        authorization = self._head.field(b"authorization")
+        return Credentials(authorization, self.connection.names, self._principal)
 
 
 async def wait_for_reply(

@@ -32,10 +32,8 @@ from coterie.host import descriptors
 from coterie.host.clock import monotonic
 from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import (
-    BUFFERED_BYTES_MAX,
     BUFFERS,
     UNSENT,
-    UNSENT_BYTES_MAX,
     Buffers,
     Limits,
 )
@@ -69,6 +67,8 @@ LAST_RESPONSE_S = 1.0
 # The memory of an idle connection and of a request in progress, as measured.
 _CONNECTION_BYTES = 20 * 1024
 _REQUEST_BYTES = 4 * 1024
+
+_POOL_BYTES_MAX = 256 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,7 +203,7 @@ class Gateway:
                 requests_max=settings.fitted(settings.requests_max, _REQUEST_BYTES, 16),
                 keepalives_max=settings.fitted(settings.keepalives_max, _REQUEST_BYTES, 16),
                 waits_max=settings.fitted(settings.waits_max, _REQUEST_BYTES, 8),
-                bytes_max=settings.fitted(BUFFERED_BYTES_MAX, 1, 32),
+                bytes_max=settings.fitted(_POOL_BYTES_MAX, 1, 16),
             ),
             connections=limits,
             usage=Usage(
@@ -312,8 +312,8 @@ def _connection_limits(settings: GatewaySettings, clock: Callable[[], float]) ->
         idle_timeout_s=settings.idle_timeout_ms / 1000,
         clock=clock,
         has_principals=is_on,
-        received=Buffers(settings.fitted(BUFFERED_BYTES_MAX, 1, 8)) if is_on else BUFFERS,
-        unsent=Buffers(settings.fitted(UNSENT_BYTES_MAX, 1, 16)) if is_on else UNSENT,
+        received=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 8)) if is_on else BUFFERS,
+        unsent=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 16)) if is_on else UNSENT,
     )
 
 

@@ -25,7 +25,7 @@ from coterie.net.limits import UNCOUNTED_BYTES, Limits
 from coterie.net.listener import Listener
 from coterie.net.senders import Networks, address_text, client_address
 from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
-from coterie.shares import EVERYBODY, Pool, Turns
+from coterie.shares import EVERYBODY, Pool, Turns, group_of
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -205,11 +205,11 @@ class HttpServer:
         if not self._has_turns:
             self._has_turns = True
             asyncio.get_running_loop().call_soon(self._run_turns)
-        self._turns.add(connection.owner, connection, step)
+        self._turns.add(group_of(connection.owner), connection, step)
 
     def cancel_turn(self, connection: Connection) -> None:
         """Drop the step of a connection."""
-        self._turns.discard(connection.owner, connection)
+        self._turns.discard(group_of(connection.owner), connection)
 
     def _run_turns(self) -> None:
         loop = asyncio.get_running_loop()

@@ -271,7 +271,9 @@ class Limits:
             newest: the owner of a new connection.
         """
         now = self._clock()
-        while self.strangers.total > self.strangers.allowance:
+        # While there is much room, they may be the idle connections of a proxy.
+        strangers = self.strangers
+        while strangers.total > strangers.allowance and 2 * len(self._open) > self.pool.limit:
             connection = self._owners.stranger_to_close(newest)
             if now - self._open[connection] < SILENT_S:
                 break

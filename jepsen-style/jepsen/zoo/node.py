@@ -151,12 +151,12 @@ def _event_lost() -> Off:
 
 def _event_twice() -> Off:
     """The events of every seventh entry are sent twice."""
-    messages = matching.EntryEvents.messages
+    shown = matching.EntryEvents.shown
 
-    def twice(self: matching.EntryEvents, wanted: matching.Filter) -> list[bytes]:
-        return messages(self, wanted) * (2 if self.index % 7 == 0 else 1)
+    def twice(self: matching.EntryEvents, wanted: matching.Filter) -> list[int]:
+        return [*shown(self, wanted)] * (2 if self.index % 7 == 0 else 1)
 
-    return replaced(matching.EntryEvents, messages=twice)
+    return replaced(matching.EntryEvents, shown=twice)
 
 
 def _backup_at_once() -> Off:

@@ -76,15 +76,6 @@ def test_find_the_watchers_of_an_entry(number: int, seed: int) -> None:
         assert set(crowd.interested(EntryEvents(1, events))) == expected
 
 
-def test_only_the_last_message_has_the_position() -> None:
-    """Messages are cached, and the last one depends on the filter."""
-    entry = EntryEvents(7, [Event("granted", "lock", f"l{number}", "s", 1) for number in range(3)])
-    for prefixes, ids in (((), [2]), (("/locks/l0", "/locks/l1"), [1]), (("/locks/l2",), [0])):
-        texts = entry.messages(Filter(prefixes, None))
-        assert [at for at, text in enumerate(texts) if b"id: 7\n" in text] == ids
-    assert entry.messages(Filter(("/fifos",), None)) == []
-
-
 def test_matching_many_events_and_watchers_is_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     """A session releases 1000 locks with one watcher each."""
     looked: list[str] = []
@@ -105,5 +96,5 @@ def test_matching_many_events_and_watchers_is_fast(monkeypatch: pytest.MonkeyPat
         1, [Event("freed", "lock", f"l{number:04}", "s", 1) for number in range(1_000)]
     )
     assert sorted(crowd.interested(entry)) == list(range(1_000))
-    assert all(len(entry.messages(wanted)) == 1 for wanted in filters)
+    assert all(len(entry.shown(wanted)) == 1 for wanted in filters)
     assert len(looked) <= 2_000

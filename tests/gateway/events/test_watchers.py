@@ -14,7 +14,7 @@ from coterie.api import limits
 from coterie.api.schema.levels import LEVEL
 from coterie.client.rpc.requests import path_of
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
-from coterie.gateway.events.watchers import NOTIFY_EVERY_S, Hub, Watcher
+from coterie.gateway.events.watchers import CHUNK_BYTES_MAX, NOTIFY_EVERY_S, Hub, Watcher
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.machine.machine import Machine
@@ -129,8 +129,12 @@ def right(machine: Machine, wanted: Filter) -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("number", range(30))
-async def test_a_client_that_changes_nodes_gets_all_events(number: int, seed: int) -> None:
+async def test_a_client_that_changes_nodes_gets_all_events(
+    number: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With three nodes at different positions, broken connections and a snapshot."""
+    if number % 2:
+        monkeypatch.setattr("coterie.gateway.events.watchers.CHUNK_BYTES_MAX", 1)
     rng = random.Random(f"{seed}/{number}")
     loop = asyncio.get_running_loop()
     log: list[tuple[int, LogEntry]] = []
@@ -203,6 +207,24 @@ async def test_only_watchers_with_matching_events_are_woken() -> None:
     assert b"id:" not in quiet.heartbeat()
 
 
+@pytest.mark.parametrize("prefix", ["/locks/", "/locks/1", "/locks/2999"])
+async def test_a_large_entry_is_sent_in_parts(prefix: str) -> None:
+    """Otherwise, each watcher would keep a copy of it. Only the last message has the position."""
+    member = Member([])
+    hub = Hub(cast(NodeApi, member), asyncio.get_running_loop(), watchers_max=10)
+    watcher = hub.enter(Filter((prefix,), None), None)
+    events = [Event("granted", "lock", str(number), "s", 1) for number in range(3_000)]
+    member.machine.skip(7)
+    member.machine.history.add(7, events)
+    hub._dispatch()
+    chunks = list(iter(watcher.chunk, b""))
+    assert max(map(len, chunks)) < CHUNK_BYTES_MAX + 200
+    messages = b"".join(chunks).split(b"\n\n")[:-1]
+    names = [msgspec.json.decode(text.partition(b"data: ")[2])["name"] for text in messages]
+    assert names == [event.name for event in events if event.path.startswith(prefix)]
+    assert [text for text in messages if b"id: 7\n" in text] == messages[-1:]
+
+
 async def test_nothing_is_examined_without_watchers() -> None:
     """A new watcher starts at the current position."""
     log: list[tuple[int, LogEntry]] = []
@@ -272,7 +294,9 @@ def test_all_events_can_be_encoded(number: int, seed: int) -> None:
     for index, events in machine.history.after(0):
         for event in events:
             assert not common & {member for member, _ in event.more}, event
-        for text in EntryEvents(index, events).messages(Filter((), None)):
+        entry = EntryEvents(index, events)
+        for seq in range(len(events)):
+            text = entry.message(seq, is_last=True)
             lines = text.decode().split("\n")
             assert lines[-3].startswith("data: {")
             received += 1

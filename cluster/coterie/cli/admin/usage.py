@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
-from coterie.cli.support.verbs import FieldValues, Verb, command_alone
+from coterie.cli.support.verbs import FieldValues, Verb, command_alone, option
 from coterie.client.rpc import operations
 
 
@@ -18,6 +18,14 @@ def _brief(share: FieldValues) -> FieldValues:
     Verb(
         name="usage",
         operation=operations.get_usage,
+        parameters=(
+            option(
+                "all",
+                'Show the largest users of each pool; needs "read cluster".',
+                location="query",
+                kind="switch",
+            ),
+        ),
         items="shares",
         columns=("pool", "principal", "used", "limit"),
         id_field="pool",

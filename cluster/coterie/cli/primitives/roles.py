@@ -20,6 +20,7 @@ GROUP = PrimitiveCommand(
             parameters=(CliParameter(name="rights", is_many=True, metavar="RIGHT…"),),
             columns=("role", "rights", "rate"),
             id_field="role",
+            details="It replaces the whole role: without --rate, the role has no rate.",
             examples=('coterie roles set mailer "use jobs/mail" "read *"',),
         ),
         Verb(

@@ -23,7 +23,7 @@ _SAMPLE_CALL_MAX: Final = 200
 # fmt: off
 _SHOWN: Final = frozenset({
     "fifo", "job", "name", "pool", "room", "session", "task", "tube", "tubes", "force", "replace",
-    "id", "objects", "principal", "rights", "role", "roles",
+    "id", "objects", "principal", "rate", "revoke_sessions", "rights", "role", "roles",
 })
 """The fields of commands that are logged. Data of clients and digests of tokens are not."""
 # fmt: on

@@ -28,7 +28,7 @@ from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import LARGE_BYTES, Exchange
-from coterie.gateway.operations.context import Context
+from coterie.gateway.operations.context import Context, Credentials
 from coterie.gateway.operations.route import Route, Stream, Target
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.net import websocket
@@ -65,6 +65,7 @@ class Channel:
 
     Attributes:
         sessions: those whose pushes it gets.
+        credentials: of the last renewal of each principal.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class Channel:
         self.pushes = pushes
         self.is_cbor = is_cbor
         self.sessions: set[str] = set()
+        self.credentials: dict[str, Credentials] = {}
         self._context = context
         self._find_call = find_call
         self._schedule = schedule
@@ -364,10 +366,15 @@ class ChannelExchange(Exchange):
         super().respond(reply)
         outcome = reply.outcome if type(reply) is RequestAnswered else None
         if type(outcome) is SessionRenewed or type(outcome) is SessionOpened:
-            self.channel.pushes.subscribe(outcome.session, self.channel, self)
+            self._subscribe([outcome.session])
         elif type(outcome) is SessionsRenewed:
-            for session, _, _ in outcome.renewed:
-                self.channel.pushes.subscribe(session, self.channel, self)
+            self._subscribe([session for session, _, _ in outcome.renewed])
+
+    def _subscribe(self, sessions: list[str]) -> None:
+        channel, principal = self.channel, self._principal.name
+        channel.credentials[principal] = self.credentials()
+        for session in sessions:
+            channel.pushes.subscribe(session, channel, principal)
 
     def _send(self, response: Response, index: int) -> None:
         channel, token = self.channel, response.token or self._token

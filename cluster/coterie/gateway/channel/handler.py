@@ -121,7 +121,7 @@ class ChannelHandler:
 
     def _on_closed(self, channel: Channel) -> None:
         self.channels.discard(channel)
-        self._time.turns.discard(channel.connection.owner, channel)
+        self._time.discard(channel.connection.owner, channel)
 
     def drain(self) -> None:
         """Send the clients to other nodes. Each channel is closed after its last response."""

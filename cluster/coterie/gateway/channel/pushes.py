@@ -15,9 +15,9 @@ from sortedcontainers import SortedList
 from coterie.api.channel import SESSIONS_MAX
 from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.events.matching import event_fields
-from coterie.gateway.exchange import Exchange
-from coterie.gateway.operations.context import Context
+from coterie.gateway.operations.context import Context, Credentials
 from coterie.machine.kernel.events import Event
+from coterie.net.http import Connection
 
 PUSHES_MAX: Final = 2_000
 """Limit of events, and of warnings, after one round of the node. The end of a session is always pushed."""
@@ -33,17 +33,19 @@ _CHANGES: Final = frozenset({"granted", "released"})
 class Subscriber(Protocol):
     """A channel; see `connection.Channel`."""
 
+    connection: Connection
     sessions: set[str]
+    credentials: dict[str, Credentials]
 
     def push(self, id: int, name: str, data: object, index: int | None) -> None: ...
 
 
 @dataclass(slots=True)
 class _Subscription:
-    """The last renewal of a session, and the cluster time at which to check its deadline."""
+    """Who has renewed a session last, and the cluster time at which to check its deadline."""
 
     channel: Subscriber
-    renewal: Exchange
+    principal: str
     check_ms: int | None = None
 
 
@@ -51,6 +53,7 @@ class SessionPushes:
     """The sessions of all channels of a node."""
 
     def __init__(self, context: Context) -> None:
+        self._context = context
         self._scheduler = context.scheduler
         self._node = context.node
         self._subscriptions: dict[str, _Subscription] = {}
@@ -61,11 +64,11 @@ class SessionPushes:
         self._seen = 0
         self.close = self._node.on_applied(self._on_applied)
 
-    def subscribe(self, session: str, channel: Subscriber, renewal: Exchange) -> None:
+    def subscribe(self, session: str, channel: Subscriber, principal: str) -> None:
         """Push to the channel of an operation that has opened or renewed the session."""
         if session in channel.sessions:
             subscription = self._subscriptions[session]
-            subscription.renewal = renewal
+            subscription.principal = principal
         else:
             if not self._subscriptions:
                 self._seen = self._node.machine.index
@@ -73,7 +76,7 @@ class SessionPushes:
             if len(channel.sessions) >= SESSIONS_MAX:
                 return
             channel.sessions.add(session)
-            subscription = self._subscriptions[session] = _Subscription(channel, renewal)
+            subscription = self._subscriptions[session] = _Subscription(channel, principal)
         if subscription.check_ms is None:
             self._check(session)
 
@@ -139,6 +142,7 @@ class SessionPushes:
             self._push(subscription, "expiring", data, machine.index)
 
     def _push(self, subscription: _Subscription, name: str, data: object, index: int) -> None:
-        renewal = subscription.renewal
-        if not renewal.connection.writing_paused and not renewal.has_new_rights():
-            subscription.channel.push(0, name, data, index)
+        channel = subscription.channel
+        credentials = channel.credentials[subscription.principal]
+        if not channel.connection.writing_paused and not self._context.has_new_rights(credentials):
+            channel.push(0, name, data, index)

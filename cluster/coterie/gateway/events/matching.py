@@ -52,6 +52,12 @@ class Filter(NamedTuple):
             return False
         return not self.prefixes or any(key.startswith(self.prefixes) for key in keys)
 
+    def shows(self, event: Event) -> bool:
+        """Return whether an event matches, and its reader may see it."""
+        return self.wants(event, keys_of(event)) and (
+            self.reader is None or self.reader.may_see(event)
+        )
+
 
 class EntryEvents:
     """The events of one log entry, with keys, indexes and messages that all watchers share."""
@@ -89,15 +95,12 @@ class EntryEvents:
                 at += 1
         return sorted(found)
 
-    def messages(self, wanted: Filter) -> list[bytes]:
-        """Return the messages for a watcher. Only the last one has an id, which is the log position.
-
-        A client that reconnects after a part of them therefore gets all of them again.
-        """
-        found = self.found(wanted)
-        if wanted.reader is not None:
-            found = [seq for seq in found if wanted.reader.may_see(self.events[seq])]
-        return [self._message(seq, is_last=seq == found[-1]) for seq in found]
+    def shown(self, wanted: Filter) -> Sequence[int]:
+        """Like `found`, but only those that the reader may see."""
+        found, reader = self.found(wanted), wanted.reader
+        return (
+            found if reader is None else [seq for seq in found if reader.may_see(self.events[seq])]
+        )
 
     def _of_session(self, session: str) -> Sequence[int]:
         if self._by_session is None:
@@ -106,12 +109,11 @@ class EntryEvents:
                 self._by_session.setdefault(event.session, []).append(seq)
         return self._by_session.get(session, ())
 
-    def _message(self, seq: int, *, is_last: bool) -> bytes:
+    def message(self, seq: int, *, is_last: bool) -> bytes:
+        """Return the message of an event; see `event_message`."""
         made = self._messages.get((seq, is_last))
         if made is None:
-            event = self.events[seq]
-            data = event_fields(self.index, seq, event)
-            made = message(event.what, data, self.index if is_last else None)
+            made = event_message(self.index, seq, self.events[seq], is_last=is_last)
             self._messages[seq, is_last] = made
         return made
 
@@ -199,6 +201,14 @@ def event_fields(index: int, seq: int, event: Event) -> dict[str, object]:
         "token": event.token or None,
         **dict(event.more),
     }
+
+
+def event_message(index: int, seq: int, event: Event, *, is_last: bool) -> bytes:
+    """Return the message of an event. Only the last one of a watcher in an entry has the log position as id.
+
+    A client that reconnects after a part of them therefore gets all of them again.
+    """
+    return message(event.what, event_fields(index, seq, event), index if is_last else None)
 
 
 def message(what: str, data: object, id: int | None, *, retry_ms: int | None = None) -> bytes:

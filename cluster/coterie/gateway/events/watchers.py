@@ -15,7 +15,13 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from coterie.gateway.events.matching import EntryEvents, Filter, SubscriberIndex, message
+from coterie.gateway.events.matching import (
+    EntryEvents,
+    Filter,
+    SubscriberIndex,
+    event_message,
+    message,
+)
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.replies import Problem
 from coterie.machine.kernel.events import Event, EventLog
@@ -36,7 +42,7 @@ NO_LEADER_MS: Final = 3_000
 """End streams if this node has not known a leader for this time: another node may have one."""
 
 CHUNK_EVENTS_MAX: Final = 2_000
-CHUNK_BYTES_MAX: Final = 64 * 1024
+CHUNK_BYTES_MAX: Final = 32 * 1024
 RETRY_MS: Final = 1_000
 
 
@@ -50,7 +56,7 @@ class Watcher:
         woken: there may be new events.
     """
 
-    __slots__ = ("_hub", "cursor", "filter", "is_current", "owner", "sent", "woken")
+    __slots__ = ("_hub", "_rest", "cursor", "filter", "is_current", "owner", "sent", "woken")
 
     def __init__(self, hub: Hub, wanted: Filter, cursor: int, owner: str) -> None:
         self._hub = hub
@@ -60,6 +66,8 @@ class Watcher:
         self.is_current = False
         self.sent = cursor
         self.woken = asyncio.Event()
+        # The events of the entry after the cursor that did not fit into a chunk.
+        self._rest = range(0)
 
     def opening(self) -> bytes:
         """Return the first message, with the position where the stream starts."""
@@ -92,18 +100,35 @@ class Watcher:
                     # There are more events, so the result must not be empty.
                     return b"".join(parts) or b":\n\n"
                 examined += len(events)
-                for part in hub.entry(index, events).messages(self.filter):
+                for part in self._messages(index, events):
                     parts.append(part)
                     size += len(part)
-                    self.sent = index
+                    if self._rest and size >= CHUNK_BYTES_MAX:
+                        return b"".join(parts)
+                    self.sent = self.sent if self._rest else index
                 self.cursor = index
             self.cursor = hub.seen
         return b"".join(parts)
 
+    def _messages(self, index: int, events: Sequence[Event]) -> Iterator[bytes]:
+        """Iterate over the messages of an entry that were not sent yet, and keep `_rest` current."""
+        if rest := self._rest:
+            # The shared indexes of the entry may be gone, and making them for each chunk would be quadratic.
+            for seq in rest:
+                if self.filter.shows(events[seq]):
+                    self._rest = range(seq + 1, rest.stop)
+                    yield event_message(index, seq, events[seq], is_last=not self._rest)
+            return
+        entry = self._hub.entry(index, events)
+        shown = entry.shown(self.filter)
+        for seq in shown:
+            self._rest = range(seq + 1, shown[-1] + 1)
+            yield entry.message(seq, is_last=not self._rest)
+
     def _resync(self, history: EventLog) -> bytes:
         """Return the message that events are lost, and continue with new ones."""
         lost_after, self.cursor = self.cursor, max(self._hub.seen, history.first - 1)
-        self.sent = self.cursor
+        self.sent, self._rest = self.cursor, range(0)
         data = {"lost_after": lost_after, "from": self.cursor}
         return message("resync", data, self.cursor)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.passes import Passes
-from coterie.gateway.auth.principals import Principal, Principals
+from coterie.gateway.auth.principals import ANYBODY, Principal, Principals
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.lanes import RequestLimits, refusal
@@ -27,6 +27,14 @@ from coterie.telemetry.metrics import RouteMetrics
 
 if TYPE_CHECKING:
     from coterie.telemetry.otel import Exporter  # It needs libraries that are optional.
+
+
+class Credentials(NamedTuple):
+    """The header Authorization and the names in the certificate of a request, and its principal then."""
+
+    authorization: str | None
+    names: tuple[str, ...]
+    principal: Principal
 
 
 @dataclass(slots=True, kw_only=True)
@@ -105,6 +113,17 @@ class Context:
         """Return the principal of a request; see `Principals.find`."""
         authorization = head.field(b"authorization")
         return self.principals.find(self.node.machine.access, authorization, connection.names)
+
+    def has_new_rights(self, credentials: Credentials) -> bool:
+        """Return whether a token has other rights than before, or is no longer valid."""
+        authorization, names, before = credentials
+        if before is ANYBODY:
+            return False
+        try:
+            now = self.principals.find(self.node.machine.access, authorization, names)
+        except Problem:
+            return True
+        return now.rights != before.rights
 
     def assign(self, connection: Connection, owner: str) -> None:
         """Count a connection for an owner.

@@ -7,13 +7,9 @@ client whose keepalives are refused can lose everything it holds.
 from __future__ import annotations
 
 import math
-from typing import Final
 
 from coterie.gateway.replies import Problem
 from coterie.shares import EVERYBODY, Pool, is_stranger
-
-BURST_S: Final = 1.0
-"""A principal may send the requests of this time at once."""
 
 
 def refusal(pool: Pool, owner: str, what: str) -> Problem:
@@ -48,29 +44,28 @@ class RequestLimits:
         refused: number of requests that were refused by the limits of a channel.
     """
 
-    __slots__ = ("_due", "bytes", "lanes", "rate_limited", "refused")
+    __slots__ = ("_ahead", "bytes", "lanes", "rate_limited", "refused")
 
     def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int, bytes_max: int):
         self.lanes = (Pool(requests_max), Pool(waits_max), Pool(keepalives_max))
         self.bytes = Pool(bytes_max)
         self.refused = self.rate_limited = 0
-        # By principal: the time at which its requests so far would have been sent at its rate.
-        self._due: dict[str, float] = {}
+        # By principal: the requests that its rate has not covered yet, and the time of that number.
+        self._ahead: dict[str, tuple[float, float]] = {}
 
     def count_rate(self, principal: str, rate: int, requests: int, now: float) -> None:
-        """Count requests of a principal that may send `rate` per second.
-
-        Source: the generic cell rate algorithm (ITU-T I.371), which equals a token bucket.
+        """Count requests of a principal that may send `rate` per second, also at once (a leaky bucket).
 
         Raises:
             Problem: `rate_limited`; they were not counted.
         """
-        due = max(self._due.get(principal, now), now)
-        if (early_s := due + 1 / rate - now - BURST_S) > 1e-9:
+        ahead, since = self._ahead.get(principal, (0.0, now))
+        ahead = max(ahead - rate * (now - since), 0.0)
+        if (early_s := (ahead + 1 - rate) / rate) > 0:
             self.rate_limited += 1
             raise Problem(
                 "rate_limited",
                 f'"{principal}" may send {rate} requests per second to each node; send fewer',
                 headers={"Retry-After": str(math.ceil(early_s))},
             )
-        self._due[principal] = due + requests / rate
+        self._ahead[principal] = ahead + requests, now

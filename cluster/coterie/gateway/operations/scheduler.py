@@ -12,7 +12,7 @@ import structlog
 
 from coterie.net.http import Connection
 from coterie.node.pending import Reply
-from coterie.shares import EVERYBODY, Turns
+from coterie.shares import EVERYBODY, Turns, group_of
 
 _DEFERRED_S: Final = 0.002
 """Time for the steps of one `TimeShare` in each iteration of the event loop. A write needs about ten
@@ -41,7 +41,7 @@ class Scheduled(Protocol):
 class TimeShare:
     """Runs steps in a limited part of each loop iteration, so that they delay neither the log nor the peers.
 
-    Owners get the same time. A step cannot be interrupted, so after a slow one, its owner pauses for as
+    Principals get the same time, and so do all strangers together. A step cannot be interrupted, so after a slow one, its owner pauses for as
     long as it took: like every pool, the time is at most half its own.
     """
 
@@ -53,9 +53,13 @@ class TimeShare:
 
     def add(self, owner: str, key: object, step: Callable[[], None]) -> None:
         """Run a step in a turn of its owner, unless one with this key is waiting. It must not raise."""
-        self.turns.add(owner, key, step)
+        self.turns.add(group_of(owner), key, step)
         if not self._is_running:
             self._run_soon()
+
+    def discard(self, owner: str, key: object) -> None:
+        """Drop a step, if it is waiting."""
+        self.turns.discard(group_of(owner), key)
 
     def _run_soon(self) -> None:
         self._is_running = True
@@ -144,7 +148,7 @@ class Scheduler:
 
     def cancel(self, exchange: Scheduled) -> None:
         """Drop the deferred step of an exchange, if it has one."""
-        self._deferred.turns.discard(exchange.owner, exchange)
+        self._deferred.discard(exchange.owner, exchange)
         self._slow_reads.discard(exchange.owner, exchange)
 
     def _run_or_queue(self, exchange: Scheduled, step: Callable[[], None]) -> None:

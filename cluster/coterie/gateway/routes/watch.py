@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coterie.api.watch import EVENTS, WATCH, EventPage, parse_position
 from coterie.gateway.auth.principals import ANYBODY
-from coterie.gateway.events.matching import Filter, event_fields, keys_of
+from coterie.gateway.events.matching import Filter, event_fields
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request
 from coterie.gateway.operations.route import Read, ReadContext, Route, Stream
@@ -60,8 +60,7 @@ def page(context: ReadContext, request: ParsedRequest) -> EventPage:
         events += [
             event_fields(index, seq, event)
             for seq, event in enumerate(found)
-            if filter_.wants(event, keys_of(event))
-            and (filter_.reader is None or filter_.reader.may_see(event))
+            if filter_.shows(event)
         ]
         at = index
     return EventPage(events, machine.index, is_lost, False)
