@@ -35,7 +35,8 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         how: "http" and "channel" send a request for each response, "unread" reads no responses,
-            "no body" sends only heads, and "leaving" disconnects after each request.
+            "no body" sends only heads, and "leaving" disconnects after each request. A
+            "leaving channel" disconnects after 1.5 s.
         in_flight: operations on each channel.
         token: None for a stranger.
     """
@@ -44,7 +45,7 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
     call: str
     body: Any = None
     token: str | None = None
-    how: Literal["http", "channel", "unread", "no body", "leaving"] = "http"
+    how: Literal["http", "channel", "unread", "no body", "leaving", "leaving channel"] = "http"
     connections: int = 100
     in_flight: int = 200
 
@@ -117,8 +118,9 @@ class _Client:
 
     async def _use(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         how = self._flood.how
-        if how == "channel":
-            await self._use_channel(reader, writer)
+        if how in {"channel", "leaving channel"}:
+            async with asyncio.timeout(None if how == "channel" else 1.5):
+                await self._use_channel(reader, writer)
         while True:
             writer.write(_new(self._head + (b"" if how == "no body" else self._body)))
             if how == "leaving":

@@ -242,3 +242,13 @@ def test_a_principal_has_a_share_of_a_queue(limit: dict[str, int]) -> None:
     batcher = Batcher(**limit)
     accepted = [sum(add(batcher, A, 1, of(name, seq)) for seq in range(20)) for name in "abc"]
     assert accepted == [8, 4, 2]
+
+
+def test_the_internal_commands_of_a_principal_leave_space_for_others() -> None:
+    batcher, body = Batcher(requests_max=4), commands.encode(KeepAlive("s"))
+    internal = [ForwardedRequest(seq, body, internal=True, principal="ann") for seq in range(6)]
+    names = ("ann", "bob", "bob", "bob")
+    clients = [ForwardedRequest(seq, body, principal=name) for seq, name in enumerate(names, 6)]
+    for _ in range(2):
+        assert batcher.add(A, 0, internal + clients) == [6, 9]
+        assert sealed(batcher)[1] == 8

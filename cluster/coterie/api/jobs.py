@@ -17,6 +17,7 @@ from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
+    WORK_UNKNOWN,
     Command,
     GrantId,
     NotFound,
@@ -154,7 +155,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
 
     @property
     def work(self) -> int:
-        return self.limit
+        return self.limit + len(self.tubes) - 1
 
     def texts_inside(self) -> Iterable[str]:
         return self.tubes
@@ -241,6 +242,10 @@ class KickTube(Command, frozen=True, tag=88):
     tube: Name
     bound: Count
 
+    @property
+    def work(self) -> int:
+        return max(1, min(self.bound, WORK_UNKNOWN))
+
 
 class CancelJob(Command, frozen=True, tag=89):
     """Cancel a job unless it is reserved; the response shows which of the two was the case."""
@@ -286,6 +291,10 @@ class KeepTubes(Command, frozen=True, tag=93):
     keep: TubeList = ()
     drop: TubeList = ()
 
+    @property
+    def work(self) -> int:
+        return 1 + len(self.keep) + len(self.drop)
+
     def texts_inside(self) -> Iterable[str]:
         return (*self.keep, *self.drop)
 
@@ -297,6 +306,10 @@ class PurgeTube(Command, frozen=True, tag=94):
 
     tube: Name
     state: Annotated[JobState, Meta(description="only jobs in this state")] | None = None
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN
 
 
 # Request bodies that differ from their commands.

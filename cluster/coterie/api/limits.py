@@ -16,6 +16,11 @@ EXPIRED_PER_ENTRY_MAX = {2: 1_000}
 """Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
 entries, so that no entry takes long. The same number can be closed."""
 
+QUEUES_LEFT_PER_ENTRY_MAX = {2: 5_000}
+QUEUES_LEFT_EVERY_MS = {2: 20}
+"""Queues that waits for several objects leave in one log entry because they time out. Further ones are
+extended, so that this number follows in each interval."""
+
 RELEASED_PER_STEP_MAX = {2: 250}
 """A session that holds and waits for more objects ends in several steps, one in each log entry."""
 

@@ -191,6 +191,10 @@ class Work(Command, frozen=True, tag=123):
         bool, Meta(description="keep the tasks in given_back until this worker has released them")
     ] = False
 
+    @property
+    def work(self) -> int:
+        return 1 + len(self.only or ()) // 5
+
 
 class FinishTasks(Command, frozen=True, tag=124):
     """Report finished tasks; each is accepted if its `token` is still valid.

@@ -46,6 +46,9 @@ from coterie.shares import Pool
 LARGE_BYTES: Final = 2 * 1024
 """With access control, the bytes of larger requests count for their owner."""
 
+_NAME_BYTES: Final = 128
+"""Memory of a short name in a command, with the right that it needs."""
+
 _HOLDER_MEMBERS: Final = {"job_reserved": "session", "not_issuer": "issuer"}
 """The member of a refusal with the session that is in the way, unless it is `holder`."""
 
@@ -227,8 +230,11 @@ class Exchange(ABC):
         if getattr(command, "wait_ms", 0) > 0:
             self._begin_wait()
             self._enter(Lane.WAIT)
+            self._count_names(len(self._needs) + len(getattr(command, "only", None) or ()))
         else:
             self._enter(Lane.KEEPALIVE if command.is_urgent else route.lane)
+        if type(command) is Work and self._command is not None:
+            self._context.workers.check(command.pool, self._started)
         self._submit(command, key, fingerprint)
         if self.waits and self._command is not None:
             self._context.waits.add(self._check_wait, self._principal)
@@ -277,6 +283,15 @@ class Exchange(ABC):
             raise Problem(
                 "withdrawn", "the client has closed its side of the connection; request again"
             )
+
+    def _count_names(self, number: int) -> None:
+        """Count the memory of the names that a wait keeps, which is many times their length."""
+        size, pool = number * _NAME_BYTES, self._context.admission.bytes
+        if size > LARGE_BYTES and self._command is not None:
+            owner, counted = self._bytes or (self.owner, 0)
+            if not pool.take(owner, size):
+                raise refusal(pool, owner, "bytes of requests in progress")
+            self._bytes = owner, counted + size
 
     def _enter(self, lane: Lane) -> None:
         pool = self._context.admission.lanes[lane]
@@ -401,7 +416,7 @@ class Exchange(ABC):
         if is_cancelled and isinstance(reply, RequestAnswered) and reply.outcome is not None:
             # The node has replied, but the response was not sent yet.
             for command in undo(reply.outcome, level=node.machine.level, has_key=True):
-                node.issue(command)
+                node.issue(command, principal=self.owner)
         if self._task is not None:
             self._task.cancel()
         self._context.scheduler.cancel(self)

@@ -38,6 +38,7 @@ from coterie.api.sessions import (
     SessionRenewed,
     SessionsRenewed,
 )
+from coterie.api.tasks import LeavePool, Work
 from coterie.machine import digest, snapshot
 from coterie.machine.batch import Batches
 from coterie.machine.kernel.core import Core
@@ -164,6 +165,8 @@ class Machine:
         core.add(self.primitives)
         self._on_wall_time = [one for one in self.primitives if isinstance(one, WallTimePrimitive)]
         self.history = EventLog()
+        # Queues of the waits for several objects that were due in the current entry.
+        self._queues_due = 0
         self.checks: dict[type[Command], Check] = {}
         self.refreshers: dict[type[Outcome], Refresh] = {SessionOpened: self._open_again}
         self._handlers: dict[type[Command], Handler] = {
@@ -177,7 +180,7 @@ class Machine:
         }
         self._timers: dict[int, Callable[[Any], None]] = {
             SESSION_ENDS: self._session_expired,
-            WAIT_ENDS: core.wait_ended,
+            WAIT_ENDS: self._wait_timed_out,
         }
         for primitive in self.primitives:
             self._handlers.update(primitive.handlers)
@@ -281,6 +284,14 @@ class Machine:
         """Return the outcome of a request, if it is still stored; Queued while it waits."""
         known = self.requests.answer(request)
         return self.core.queued(known) if type(known) is Parked else known
+
+    def work_of(self, command: Command) -> int:
+        """Return `Command.work`, plus an estimate of the part that depends on the state."""
+        if type(command) is Batch:
+            return sum(map(self.work_of, command.commands))
+        if type(command) is Work or type(command) is LeavePool:
+            return command.work + self.tasks.work_of(command)
+        return command.work
 
     def is_closing(self, outcome: Outcome) -> bool:
         """Return whether an outcome reports the close of a session that is still ending."""
@@ -531,6 +542,7 @@ class Machine:
             kind, target = due
             self._timers[kind](target)
             core.settle()
+        self._queues_due = 0
         for primitive in self._on_wall_time:
             primitive.process_wall_time()
         left = limits.SLOTS_DUE_PER_ENTRY_MAX
@@ -552,6 +564,19 @@ class Machine:
             if other_ms is None or expires_ms <= other_ms:
                 return core.expiries.pop_due(core.now_ms)
         return core.deadlines.pop_due(core.now_ms)
+
+    def _wait_timed_out(self, parked: Parked) -> None:
+        """End a wait; or extend it, if it is for several objects and the entry has ended many such."""
+        core, count = self.core, parked.entry.queue_count
+        if count > 1 and core.level >= 2:
+            intervals = self._queues_due // core.at_level(limits.QUEUES_LEFT_PER_ENTRY_MAX)
+            self._queues_due += count
+            if intervals:
+                every_ms = core.at_level(limits.QUEUES_LEFT_EVERY_MS)
+                parked.deadline_ms = core.now_ms + intervals * every_ms
+                core.deadlines.arm(WAIT_ENDS, parked.order, parked)
+                return
+        core.wait_ended(parked)
 
     def _session_expired(self, session: Session) -> None:
         self.core.end(session, "expired")

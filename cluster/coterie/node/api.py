@@ -75,8 +75,12 @@ class NodeApi(Protocol):
                 happen.
         """
 
-    def issue(self, command: Command, on_reply: OnReply = ..., /) -> None:
-        """Submit an internal command, which is repeated until it is applied."""
+    def issue(self, command: Command, on_reply: OnReply = ..., /, *, principal: str = "") -> None:
+        """Submit an internal command, which is repeated until it is applied.
+
+        Args:
+            principal: of the client that has caused it, whose turns it takes.
+        """
 
     def abandon(self, handle: int, /, *, is_cancelled: bool = False) -> None:
         """Abandon a request because its client has disconnected. If it is parked, it leaves its

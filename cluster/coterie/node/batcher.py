@@ -58,13 +58,17 @@ class _Line:
 
 
 class _Queue:
-    """Requests by principal, in the order of their turns; and their number and size."""
+    """Requests by principal, in the order of their turns; and their number and size.
 
-    __slots__ = ("bytes", "count", "lines")
+    Attributes:
+        internal: number of the internal commands among them.
+    """
+
+    __slots__ = ("bytes", "count", "internal", "lines")
 
     def __init__(self) -> None:
         self.lines: OrderedDict[str, _Line] = OrderedDict()
-        self.count = self.bytes = 0
+        self.count = self.bytes = self.internal = 0
 
     def take(self, work: int, room: int) -> list[_Item]:
         """Remove requests up to an amount of work and bytes, or a single one that exceeds them.
@@ -98,6 +102,8 @@ class _Queue:
                 lines.move_to_end(principal)
             else:
                 del lines[principal]
+        if self.internal:
+            self.internal -= sum(request.internal for _, request, _ in taken)
         return taken
 
 
@@ -155,7 +161,11 @@ class Batcher:
             size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
             if request.work > _WORK_LARGE or size > _BYTES_LARGE:
                 queue = self._large
-            elif body[1:2] in _URGENT or body[1:3] in _URGENT or request.internal:
+            elif request.internal:
+                # Thousands of waits can end at once. If they are in many queues, they must not delay the
+                # keepalives of their principal, but its next waits.
+                queue = self._urgent if request.work == 1 else self._ordinary
+            elif body[1:2] in _URGENT or body[1:3] in _URGENT:
                 queue = self._urgent
             else:
                 queue = self._ordinary
@@ -163,8 +173,11 @@ class Batcher:
             line = queue.lines.get(principal)
             if request.internal:
                 free, free_bytes = free + self._requests_max, free_bytes + self._bytes_max
-            elif principal and line is not None:
-                free, free_bytes = free - len(line.requests), free_bytes - line.bytes
+            elif principal:
+                # Internal commands reduce only the space of their own principal.
+                free += queue.internal
+                if line is not None:
+                    free, free_bytes = free - len(line.requests), free_bytes - line.bytes
             if free <= 0 or size > free_bytes:
                 refused.append(request.seq)
                 continue
@@ -173,6 +186,7 @@ class Batcher:
             line.requests.append((origin, request, size))
             line.bytes += size
             queue.count += 1
+            queue.internal += request.internal
             queue.bytes += size
         if len(refused) < len(requests):
             known = self._acks.get(origin, (0, 0))

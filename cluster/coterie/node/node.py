@@ -278,8 +278,10 @@ class Node:
             command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
         )
 
-    def issue(self, command: Command, on_reply: OnReply = ignore_reply) -> None:
-        self.requests.issue(command, on_reply)
+    def issue(
+        self, command: Command, on_reply: OnReply = ignore_reply, *, principal: str = ""
+    ) -> None:
+        self.requests.issue(command, on_reply, principal)
 
     def abandon(self, handle: int, *, is_cancelled: bool = False) -> None:
         self.requests.abandon(handle, is_cancelled=is_cancelled)

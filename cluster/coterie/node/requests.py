@@ -19,6 +19,7 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
+from coterie.machine.kernel.waits import Parked
 from coterie.machine.undo import undo
 from coterie.node.batcher import Batcher
 from coterie.node.peers import Send
@@ -131,9 +132,10 @@ class Requests:
                     "others; try again in a second"
                 )
         seq, now = pending.next_seq(), self._clock()
-        applied = 0 if key is None else self._replica.machine.index
+        machine = self._replica.machine
+        applied = 0 if key is None else machine.index
         encoded = ForwardedRequest(
-            seq, body, key, fingerprint, applied, False, command.work, principal
+            seq, body, key, fingerprint, applied, False, machine.work_of(command), principal
         )
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(
@@ -146,14 +148,21 @@ class Requests:
         self._counters.commands_taken += 1
         return seq
 
-    def issue(self, command: Command, on_reply: OnReply = ignore_reply) -> None:
+    def issue(
+        self, command: Command, on_reply: OnReply = ignore_reply, principal: str = "", work: int = 1
+    ) -> None:
         """Accept an internal command, such as one that undoes a grant that no client received.
 
         It is never refused and has no deadline. It is repeated until it is applied, unless the
         process ends.
+
+        Args:
+            principal: of the client that has caused it, whose turns it takes.
+            work: see `Command.work`.
         """
         seq, now = self.pending.next_seq(), self._clock()
-        encoded = ForwardedRequest(seq, self._replica.codec.encode(command), internal=True)
+        body = self._replica.codec.encode(command)
+        encoded = ForwardedRequest(seq, body, internal=True, work=work, principal=principal)
         self.pending.add(PendingRequest(encoded, on_reply, now, math.inf, 0.0, is_abandoned=True))
         self._new.append(seq)
         self._wake()
@@ -430,13 +439,17 @@ class Requests:
             # After this command is applied, no outcome of the wait can follow.
             self._abandoned.pop(seq, None)
 
-        self.issue(Abandon(seq), forget)
+        wait = self._replica.machine.requests.answer(RequestId(*self._replica.origin, seq))
+        if type(wait) is Parked:
+            self.issue(Abandon(seq), forget, wait.principal, wait.entry.queue_count)
+        else:
+            self.issue(Abandon(seq), forget)
 
     def _undo(self, request: PendingRequest, outcome: Outcome) -> None:
         """Undo a grant that its client will never receive."""
         has_key = request.encoded.key is not None
         for command in undo(outcome, level=self._replica.level, has_key=has_key):
-            self.issue(command)
+            self.issue(command, principal=request.encoded.principal)
 
 
 def _timeout(request: PendingRequest, leader: str | None) -> errors.CoterieError:

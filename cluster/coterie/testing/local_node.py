@@ -112,8 +112,10 @@ class LocalNode:
             return self._number()
         return self._take(command, on_reply, key, fingerprint, principal)
 
-    def issue(self, command: Command, on_reply: OnReply = _ignore, /) -> None:
-        self._take(command, on_reply, None, None, "")
+    def issue(
+        self, command: Command, on_reply: OnReply = _ignore, /, *, principal: str = ""
+    ) -> None:
+        self._take(command, on_reply, None, None, principal)
 
     def _take(
         self,

@@ -190,3 +190,21 @@ async def test_one_pass_covers_many_changes() -> None:
             node.carry_out(SetToken(str(number), DIGEST, "other", ()))
         await until(lambda passes=passes: len(checked) >= passes * len(checks))
     assert sorted(checked) == sorted(2 * [*range(len(checks))])
+
+
+async def test_the_names_of_a_wait_count_as_bytes(make_api: MakeApi) -> None:
+    """The request is small, but its names need much memory until it ends."""
+    api, root = await guarded(make_api)
+    ann = await client(root, "ann", "use jobs")
+
+    async def used() -> list[int]:
+        shares = (await ann.call("GET /v1/usage")).body["shares"]
+        return [one["used"] for one in shares if one["pool"] == "request-bytes"]
+
+    tubes = [str(number) for number in range(100)]
+    waiting = api.start(ann.call("POST /v1/reserve", WAIT | {"tubes": tubes}))
+    await until(lambda: api.node.parked == 1)
+    assert await used() == [12_800]
+    api.node.carry_out(PutJob("7", b"x"))
+    await waiting
+    assert await used() == [0]

@@ -224,8 +224,9 @@ class NodeClient:
     def _undo(self, reply: Reply, *, has_key: bool) -> None:
         if isinstance(reply, RequestFailed) or reply.outcome is None:
             return
+        principal = "" if self._guard is None else self._guard.principal
         for command in undo(reply.outcome, level=self.machine.level, has_key=has_key):
-            self._node.issue(command)
+            self._node.issue(command, principal=principal)
 
 
 def _resolver(future: asyncio.Future[Reply]) -> OnReply:

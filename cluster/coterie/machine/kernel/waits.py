@@ -49,6 +49,11 @@ class QueueEntry:
         return (self.name,)
 
     @property
+    def queue_count(self) -> int:
+        """Number of queues that it is in, which is the work to remove it."""
+        return len(self.names)
+
+    @property
     def data_bytes(self) -> int:
         """Memory of its names, and of its places in their queues."""
         names = self.names

@@ -6,6 +6,7 @@ A transition updates counters, events, timers and waiters. `jobs.py` checks whet
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from heapq import heapify, heappop, heappush
 from typing import Any
 
 from sortedcontainers import SortedDict, SortedList
@@ -287,27 +288,27 @@ class JobStore:
         worker: str | None = None,
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes, ordered as if they were one."""
-        available = [tube for tube in tubes if tube.is_available]
-        if not available:
+        # The first job of each tube. Entries are unique, so jobs are never compared.
+        firsts = [
+            (job.entry, job) for tube in tubes if tube.pause is None and (job := tube.ready.first())
+        ]
+        if not firsts:
             return ()
+        heapify(firsts)
         if session is not None:
             # The queue entry of a waiting session is counted until it gets its first job.
             room = limits.OWNED_PER_SESSION_MAX - session.size
             limit = min(limit, max(room, 1))
         taken: list[Reservation] = []
         size = 0
-        while len(taken) < limit:
-            best: Job | None = None
-            for tube in available:
-                first = tube.ready.first()
-                if first is not None and (best is None or first.entry < best.entry):
-                    best = first
-            if best is None:
-                break
+        while firsts and len(taken) < limit:
+            _, best = heappop(firsts)
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
             taken.append(self.reserve(best, session, principal, hold_ms, worker))
+            if len(taken) < limit and (job := best.tube.ready.first()):
+                heappush(firsts, (job.entry, job))
         return tuple(taken)
 
     def reserve(

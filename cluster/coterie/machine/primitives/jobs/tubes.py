@@ -261,6 +261,10 @@ class TubeQueueEntry(QueueEntry):
         """Names of its tubes."""
         return tuple(tube.name for tube in self.tubes)
 
+    @property
+    def queue_count(self) -> int:
+        return len(self.tubes)
+
     def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Yield each tube with the position in its queue."""
         for tube in self.tubes:
@@ -329,7 +333,13 @@ class Tube:
 
     def rank(self, entry: TubeQueueEntry) -> int:
         """Return the number of waiters ahead."""
-        return bisect_left(self.waiters, entry.arrival, key=_by_arrival)
+        waiters = self.waiters
+        # Most entries are added at the end, and removed at the start.
+        if not waiters or waiters[0] is entry:
+            return 0
+        if waiters[-1].arrival < entry.arrival:
+            return len(waiters)
+        return bisect_left(waiters, entry.arrival, key=_by_arrival)
 
     def paused_for(self, now_ms: int) -> tuple[int, int]:
         """Return the length of the pause and its remaining time; 0 if not paused."""

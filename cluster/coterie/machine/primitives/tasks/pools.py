@@ -206,6 +206,10 @@ class WorkerQueueEntry(QueueEntry):
     session: str
     only: dict[str, None] | None = None
 
+    @property
+    def queue_count(self) -> int:
+        return 1 + len(self.only or ())
+
 
 @dataclass(slots=True, eq=False)
 class PoolWorker:

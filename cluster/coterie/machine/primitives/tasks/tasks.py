@@ -443,6 +443,21 @@ class Tasks(WallTimePrimitive):
         pool = self.pools.get(name)
         return None if pool is None else view_of_pool(pool, now_ms)
 
+    def work_of(self, command: Work | LeavePool) -> int:
+        """Return the work for the tasks that a command would now assign, list or release."""
+        pool = self.pools.get(command.pool)
+        if pool is None:
+            return 0
+        worker = pool.workers.get(command.session)
+        held = 0 if worker is None else len(worker.held)
+        if isinstance(command, LeavePool):
+            return held
+        most = limits.TASKS_PER_WORKER_MAX if command.limit is None else command.limit
+        if command.only is not None:
+            return max(held, min(most, len(command.only)))
+        # Its share depends on all tasks that other workers name.
+        return max(held, min(most, pool.share)) + len(pool.named) // 5
+
     def summary(self, name: str) -> PoolSummary:
         """Return the state of a pool that exists, in numbers."""
         return summary_of(self.pools[name])

@@ -1,0 +1,88 @@
+"""The work of a log entry is limited, also for requests that name many objects."""
+
+from __future__ import annotations
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.batch import Batch
+from coterie.api.jobs import KeepTubes, KickTube, PurgeTube, PutJob, ReserveJobs
+from coterie.api.schema.base import Command
+from coterie.api.sessions import KeepAlive
+from coterie.api.tasks import LeavePool, NewTask, PutTasks, Work
+from coterie.machine.machine import Machine
+from coterie.machine.primitives.jobs.tubes import Job, JobQueue
+from tests.machine.drive import Drive
+from tests.node.nodes import Make
+
+NAMES = tuple(f"t{number}" for number in range(100))
+HOUR_MS = 3_600_000
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ReserveJobs(NAMES),
+        KeepTubes("s", NAMES),
+        KickTube("t", 100),
+        PurgeTube("t"),
+        Work("s", "p", only=NAMES * 5),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+def test_work_grows_with_the_objects(command: Command) -> None:
+    assert command.work >= 100
+
+
+def test_the_work_of_a_worker_includes_its_tasks() -> None:
+    drive = Drive()
+    (session,) = drive.open(HOUR_MS, now_ms=0)
+    drive.ask(PutTasks("p", tuple(map(NewTask, NAMES))))
+    work_of, work, leave = drive.machine.work_of, Work(session, "p"), LeavePool(session, "p")
+    assert [work_of(work), work_of(Work(session, "p", 3)), work_of(leave)] == [101, 4, 1]
+    drive.ask(work)
+    assert work_of(Batch((Work(session, "p", 0), leave))) == 202
+
+
+def test_a_reserve_examines_each_tube_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """And once more for each of its jobs."""
+    drive, first, examined = Drive(), JobQueue.first, []
+    drive.ask(*(PutJob(name, b"") for name in NAMES))
+
+    def counted(queue: JobQueue) -> Job | None:
+        examined.append(queue)
+        return first(queue)
+
+    monkeypatch.setattr(JobQueue, "first", counted)
+    drive.ask(ReserveJobs(NAMES, limit=100))
+    assert drive.machine.counts().jobs_reserved == 100
+    assert len(examined) <= 200
+
+
+def test_abandoned_waits_end_in_steps_and_in_turns(make: Make) -> None:
+    """They delay neither the requests of others, nor the keepalives of their own principal."""
+    nodes = make()
+    node = nodes.elect("a")
+    session, wait = nodes.session("a"), ReserveJobs(NAMES, wait_ms=HOUR_MS)
+    asks = [nodes.submit("a", wait, principal="ann") for _ in range(100)]
+    nodes.until(lambda: node.parked == 100)
+    for ask in asks:
+        node.abandon(ask.handle)
+    others = [
+        nodes.submit("a", KeepAlive(session), principal="ann"),
+        nodes.submit("a", PutJob("other", b""), principal="bob"),
+    ]
+    before = node.machine.index
+    nodes.until(lambda: not node.machine.core.parked)
+    assert [ask.index for ask in others] == [before + 1] * 2
+    assert node.machine.index >= before + 10
+
+
+@pytest.mark.parametrize(("level", "waiting"), [(1, [0, 0, 0]), (2, [70, 20, 0])])
+def test_waits_for_many_objects_time_out_in_steps(level: int, waiting: list[int]) -> None:
+    """A wait for one object is not late because of them."""
+    drive = Drive(Machine(level=level))
+    drive.ask(*[ReserveJobs(NAMES, wait_ms=100)] * 120, ReserveJobs(("t",), wait_ms=100), now_ms=0)
+    for step, number in enumerate(waiting):
+        drive.ask(now_ms=100 + step * limits.QUEUES_LEFT_EVERY_MS[2])
+        assert drive.machine.core.parked == number
