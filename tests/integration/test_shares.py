@@ -282,6 +282,21 @@ async def watchers(arena: Arena) -> Sequence[Flood]:
     ]
 
 
+async def abandoned_waits(arena: Arena) -> Sequence[Flood]:
+    """Each waits for a hundred tubes."""
+    body = {"tubes": [f"a{at}" for at in range(100)], "wait": "1h"}
+    more = {"token": TENANT, "how": "leaving channel", "connections": 8, "in_flight": 500}
+    return [arena.flood("POST /v1/reserve", body, node=node, **more) for node in NAMES[:2]]
+
+
+async def large_responses(arena: Arena) -> Sequence[Flood]:
+    """JSON needs six bytes for each of these characters."""
+    for _ in range(300):
+        await arena.must(TENANT, "POST /v1/tubes/a/jobs", {"body": "\x01" * 65_000})
+    flood = partial(arena.flood, "GET /v1/tubes/a/jobs?limit=1000", token=TENANT, connections=20)
+    return [flood(), flood(how="unread")]
+
+
 @pytest.mark.parametrize(
     "prepare",
     [
@@ -293,6 +308,8 @@ async def watchers(arena: Arena) -> Sequence[Flood]:
         large_keepalives,
         slow_reads,
         watchers,
+        abandoned_waits,
+        large_responses,
     ],
 )
 async def test_attack(arena: Arena, prepare: Callable[[Arena], Awaitable[Sequence[Flood]]]) -> None:

@@ -27,6 +27,7 @@ from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_L
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
+from coterie.gateway.operations.payloads import has_large_payloads
 from coterie.gateway.operations.route import (
     Lane,
     Local,
@@ -304,9 +305,11 @@ class Exchange(ABC):
     def _on_reply(self, reply: Reply) -> None:
         if self._read_request is None:
             self._reply = reply
-            self._context.scheduler.respond_later(self, reply)
-        else:
-            self._context.scheduler.defer(self, partial(self.respond, reply))
+            # One log entry can have a thousand large outcomes, which take turns like reads.
+            if self._command is None or not has_large_payloads(reply):
+                self._context.scheduler.respond_later(self, reply)
+                return
+        self._context.scheduler.defer(self, partial(self.respond, reply))
 
     def respond(self, reply: Reply) -> None:
         """Respond with the node's reply, unless the client has disconnected."""

@@ -170,7 +170,7 @@ class TestForms:
         assert "a\\x1b[31mb" in shell.run("jobs", "show", "2").out
 
     def test_all_pages_of_a_list_are_shown(self, shell: Shell) -> None:
-        """With --limit, only one, and where the next one starts."""
+        """With --limit, only that many, and where the next one starts."""
         for number in range(120):
             shell.run("semaphores", "set", f"s{number:03}", "--limit", "1")
         assert len(shell.line("coterie semaphores list -o name").out.split()) == 120
@@ -179,6 +179,15 @@ class TestForms:
         )
         shown = shell.line("coterie semaphores list --limit 2 -o table").out
         assert shown.splitlines()[-1] == "… more after s001"
+
+    def test_a_limit_can_need_several_pages(
+        self, shell: Shell, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("coterie.gateway.operations.paging.BYTES_MAX", 2_500)
+        for _ in range(6):
+            shell.run("jobs", "put", "t", "x" * 800)
+        assert shell.line("coterie jobs list t --limit 5 -o name").out.split() == [*"12345"]
+        assert len(shell.line("coterie jobs list t --limit 9 -o name").out.split()) == 6
 
 
 class TestExitCodes:

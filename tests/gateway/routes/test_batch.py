@@ -211,8 +211,8 @@ async def test_a_join_returns_a_signed_pass(api: Api) -> None:
         ([{"call": "POST /v1/locks/a/acquire"}], "commands[0].session"),
         ([take("a", "1-a", body={"session": "1-a"})], "commands[0].session"),
         ([{"call": "POST /v1/locks/a/acquire", "body": {}, "note": ""}], "commands[0].note"),
-        (5 * [{"call": "POST /v1/tubes/t/reserve"}], "commands[4].call"),
-        (33 * [{"call": "POST /v1/jobs/1/reserve"}], "commands[32].call"),
+        (5 * [{"call": "POST /v1/tubes/t/reserve"}], "commands[2].call"),
+        (33 * [{"call": "POST /v1/jobs/1/reserve"}], "commands[16].call"),
         (1001 * [{"call": "POST /v1/tubes/t/reserve"}], "commands"),
     ],
 )

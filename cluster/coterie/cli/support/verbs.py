@@ -410,24 +410,26 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
     response = answer.body
     if not verb.has_pages or verb.items is None:
         return response
-    if values.get("limit") is not None:
-        # The pages of a search can be empty.
-        while not response[verb.items] and "next" in response:
-            response = client.call(_page(request, response["next"])).body
-        return response
-    following = response.get("next")
-    while following is not None:
-        page = client.call(_page(request, str(following)))
-        response[verb.items] += page.body[verb.items]
-        following = page.body.get("next")
-    response.pop("next", None)
+    # A page can end before the limit, and those of a search can be empty.
+    items, limit = response[verb.items], values.get("limit")
+    while (limit is None or len(items) < limit) and (
+        after := response.pop("next", None)
+    ) is not None:
+        rest = None if limit is None else limit - len(items)
+        page = client.call(_page(request, str(after), rest)).body
+        items += page[verb.items]
+        if "next" in page:
+            response["next"] = page["next"]
     return response
 
 
-def _page(request: Request, after: str) -> Request:
-
-    mark = "&" if "?" in request.path else "?"
-    return replace(request, path=f"{request.path}{mark}after={quote(after, safe='')}")
+def _page(request: Request, after: str, limit: int | None) -> Request:
+    """Return the request for a later page, with the rest of its limit if it has one."""
+    path = request.path
+    if limit is not None:
+        path = re.sub(r"(?<=[?&]limit=)\d+", str(limit), path)
+    mark = "&" if "?" in path else "?"
+    return replace(request, path=f"{path}{mark}after={quote(after, safe='')}")
 
 
 def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:

@@ -1,14 +1,18 @@
 """Pages of long lists.
 
 An object can be large, such as a lock with ten thousand waiters, and a page is created without
-yielding to the event loop. A page therefore ends early if its objects are large.
+yielding to the event loop. A page therefore ends early if its objects have many entries or
+many bytes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache
 from typing import Any, TypeVar
 
+from coterie.gateway.replies.base import encode_json
+from coterie.gateway.replies.derived import Convert, response_type
 from coterie.machine.kernel.names import Sorted, with_prefix
 
 S = TypeVar("S")
@@ -16,6 +20,9 @@ T = TypeVar("T")
 
 WEIGHT_MAX = 20_000
 """Maximum weight of a page; takes about ten milliseconds."""
+
+BYTES_MAX = 1024 * 1024
+"""Maximum size of the rows of a page, as JSON. A larger row has its own page."""
 
 STEPS_MAX = 5_000
 """Maximum number of objects and sessions that a search checks for one page; takes about as long."""
@@ -50,7 +57,7 @@ def scan(
         weight: returns the number of entries in a row.
     """
     rows: list[T] = []
-    last, steps_left, weight_left = None, STEPS_MAX, WEIGHT_MAX
+    last, steps_left, weight_left, bytes_left = None, STEPS_MAX, WEIGHT_MAX, BYTES_MAX
     for key, steps, match in candidates:
         if steps_left <= 0:
             return rows, last
@@ -59,11 +66,23 @@ def scan(
                 return rows, last
             row = view(match)
             weight_left -= weight(row)
-            if rows and weight_left < 0:
+            bytes_left -= _json_bytes(row)
+            if rows and (weight_left < 0 or bytes_left < 0):
                 return rows, last
             rows.append(row)
         last, steps_left = key, steps_left - steps
     return rows, None
+
+
+def _json_bytes(row: Any) -> int:
+    """Return the size of a row in a response. Escapes can make a text six times as long."""
+    convert = _converter(row.__class__)
+    return len(encode_json(row if convert is None else convert(row)))
+
+
+@cache
+def _converter(kind: type) -> Convert | None:
+    return response_type(kind)[1]
 
 
 def page(

@@ -11,9 +11,36 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections.abc import Callable, Mapping
+from typing import Any, Final
 
+from coterie.api.batch import Batched
+from coterie.api.jobs import OneReserved, Reserved
+from coterie.api.tasks import Worked
+from coterie.api.tickets import TicketClaimed
 from coterie.gateway.operations.parsing import bad_request, json_text
 from coterie.gateway.replies import Problem
+from coterie.node.pending import Reply, RequestAnswered
+
+_LARGE_BYTES: Final = 16 * 1024
+
+_BYTES_OF: Final[Mapping[type, Callable[[Any], int]]] = {
+    Reserved: lambda reserved: sum([len(job.body) for job in reserved.jobs]),
+    OneReserved: lambda reserved: len(reserved.reservation.body),
+    Worked: lambda worked: sum([len(task.data or b"") for task in worked.tasks]),
+    TicketClaimed: lambda claimed: len(claimed.data or b""),
+    Batched: lambda batched: sum(map(_bytes_in, batched.outcomes)),
+}
+
+
+def has_large_payloads(reply: Reply) -> bool:
+    """Return whether the payloads in a reply take longer to encode than its request took."""
+    return type(reply) is RequestAnswered and _bytes_in(reply.outcome) > _LARGE_BYTES
+
+
+def _bytes_in(outcome: object) -> int:
+    bytes_of = _BYTES_OF.get(type(outcome))
+    return 0 if bytes_of is None else bytes_of(outcome)
 
 
 def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool | None]:

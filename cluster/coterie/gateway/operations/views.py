@@ -47,18 +47,16 @@ def page_of(
     primitive: str,
     response: type[msgspec.Struct],
     sessions: Callable[[Any], Sequence[str | None]] = lambda _: (),
-    data_weight: Callable[[Any], int] = lambda _: 0,
 ) -> View:
     """Return the view of a page of objects, by name.
 
     Args:
         response: Struct with the objects, and the name after which the next page starts.
         sessions: returns the session of each holder and waiter of an object.
-        data_weight: returns the weight of the data of an object; see `paging.scan`.
     """
 
     def weight(view: Any) -> int:
-        return 1 + len(sessions(view)) + data_weight(view)
+        return 1 + len(sessions(view))
 
     def show(context: ReadContext, request: ParsedRequest) -> Any:
         objects, query = attrgetter(primitive)(context.machine), request.query

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, cast, get_type_hints
+from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
 
 from coterie.api import limits
 from coterie.api.batch import (
-    ANSWER_BYTES_MAX,
     OPERATION,
     SINGLE_COMMANDS,
     Batch,
@@ -24,9 +23,12 @@ from coterie.api.batch import (
     BatchDone,
     BatchResult,
 )
+from coterie.api.jobs import ReserveJob, ReserveJobs
+from coterie.api.revocations import Revoke
 from coterie.api.rooms import RoomJoined
 from coterie.api.schema.base import Command
-from coterie.api.tasks import PutTasks
+from coterie.api.tasks import PutTasks, Work
+from coterie.api.tickets import ClaimTicket
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.operation_ids import former_id
@@ -36,8 +38,36 @@ from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.rooms import with_pass
-from coterie.gateway.routes.tasks import check_cron_length
+from coterie.gateway.routes.tasks import DATA_JSON_BYTES_MAX, check_cron_length
 from coterie.machine.machine import Machine
+
+RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Of the large results of a batch together, as JSON."""
+
+_ESCAPED: Final = 6
+"""Bytes of a control character in JSON."""
+
+_ROW_BYTES: Final = 1024
+"""Of a job, task or grant in a response, without its payload."""
+
+
+def _response_bytes_max(command: Command) -> int:
+    """Return the maximum size of a large response as JSON; 0 for other commands.
+
+    It is never a smaller part of `RESPONSE_BYTES_MAX` than `Batch` counts of its own limit.
+    """
+    match command:
+        case ReserveJobs():
+            return _ESCAPED * limits.RESERVED_BYTES_MAX + command.limit * _ROW_BYTES
+        case ReserveJob():
+            return limits.JOB_BODY_BYTES_MAX  # More than any body from HTTP, with its escapes.
+        case Work():
+            return limits.TASKS_PER_WORKER_MAX * (DATA_JSON_BYTES_MAX + _ROW_BYTES)
+        case ClaimTicket():
+            return _ESCAPED * limits.TICKET_DATA_BYTES_MAX + _ROW_BYTES
+        case Revoke():
+            return max(limits.REVOKED_GRANTS_MAX.values()) * _ROW_BYTES
+    return 0
 
 
 class _Call(NamedTuple):
@@ -105,10 +135,10 @@ class _Calls:
             if isinstance(command, PutTasks):
                 cron_length += sum(len(new.schedule.cron) for new in command.tasks if new.schedule)
                 check_cron_length(cron_length, "commands")
-            answer_bytes = ANSWER_BYTES_MAX.get(type(command), 0)
+            answer_bytes = _response_bytes_max(command)
             size += answer_bytes
-            if size > limits.BATCH_ANSWER_BYTES_MAX:
-                most = limits.BATCH_ANSWER_BYTES_MAX // answer_bytes
+            if size > RESPONSE_BYTES_MAX:
+                most = RESPONSE_BYTES_MAX // answer_bytes
                 raise bad_request(
                     f"commands[{at}].call",
                     f"may have a large response; a batch may have at most {most} of these commands",

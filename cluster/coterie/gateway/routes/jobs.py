@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from coterie.api import limits
 from coterie.api.jobs import (
@@ -38,8 +38,6 @@ from coterie.gateway.operations.payloads import to_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one
 from coterie.gateway.replies.derived import problem_of
-
-_BYTES_PER_WEIGHT: Final = 1_024
 
 
 def put(request: ParsedRequest) -> PutJob:
@@ -143,7 +141,7 @@ def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
     after = None if query["after"] is None else int(query["after"], 16)
     jobs = views.jobs(tube, query["state"], context.now_ms, after=after, limit=query["limit"] + 1)
     rows = ((f"{job.entry:x}", job) for job in jobs)
-    return JobPage(*page(rows, query["limit"], lambda job: 1 + len(job.body) // _BYTES_PER_WEIGHT))
+    return JobPage(*page(rows, query["limit"]))
 
 
 def show(context: ReadContext, request: ParsedRequest) -> JobView:

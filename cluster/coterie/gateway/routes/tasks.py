@@ -45,6 +45,7 @@ from coterie.gateway.operations.payloads import to_optional_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in
 from coterie.gateway.replies import Problem
+from coterie.gateway.replies.base import encode_json
 from coterie.gateway.replies.derived import problem_of
 from coterie.node import schedules
 
@@ -56,7 +57,9 @@ YEAR_MS: Final = 366 * 24 * 3_600_000
 CRON_LENGTH_MAX: Final = 256 * 1024
 """Of all cron expressions in one request, because a node parses them in one step."""
 
-_BYTES_PER_WEIGHT: Final = 256
+DATA_JSON_BYTES_MAX: Final = 2 * TASK_DATA_BYTES_MAX + 2
+"""Of the data of a task as a JSON string, because a worker gets all its tasks in one response. Only
+control characters need more."""
 
 
 def put(request: ParsedRequest) -> PutTasks:
@@ -88,6 +91,11 @@ def check_cron_length(length: int, field: str) -> None:
 
 def _new_task(task: TaskToPut, field: str, level: int) -> NewTask:
     data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
+    if is_text and (size := len(encode_json(task.data))) > DATA_JSON_BYTES_MAX:
+        raise Problem(
+            "too_large",
+            f"{field}.data has {size} bytes as JSON; at most {DATA_JSON_BYTES_MAX}; send it as bytes",
+        )
     schedule, paused = None, None
     if isinstance(task.schedule, str):
         schedule = _schedule_of_text(task.schedule, f"{field}.schedule", level)
@@ -202,7 +210,7 @@ def show(context: ReadContext, request: ParsedRequest) -> PoolView:
     found, following = page(
         ((task.id, task) for task in views),
         request.query["limit"],
-        lambda task: 1 + len(task.runs) + len(task.data or b"") // _BYTES_PER_WEIGHT,
+        lambda task: 1 + len(task.runs),
     )
     return replace(pool, tasks=found, next=following)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from coterie.api.limits import TICKET_DATA_BYTES_MAX
 from coterie.api.schema.operations import TokenChecked
 from coterie.api.tickets import (
@@ -23,8 +21,6 @@ from coterie.gateway.operations.payloads import to_optional_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one, page_of
 from coterie.gateway.replies.derived import problem_of
-
-_BYTES_PER_WEIGHT: Final = 256
 
 
 def issue(request: ParsedRequest) -> IssueTicket:
@@ -71,10 +67,6 @@ def _sessions(view: ResourceView) -> list[str | None]:
     return [each.claimant for each in view.tickets] + [each.session for each in view.waiters]
 
 
-def _data_weight(view: ResourceView) -> int:
-    return sum(len(ticket.data or b"") for ticket in view.tickets) // _BYTES_PER_WEIGHT
-
-
 ROUTES = routes(
     "tickets",
     OPERATIONS,
@@ -82,7 +74,7 @@ ROUTES = routes(
         "POST /v1/resources/{name}/tickets/{ticket}/check": check,
         "GET /v1/resources/{name}/tickets/{ticket}": show_ticket,
         "GET /v1/resources/{name}": one("tickets", ResourceNotFound),
-        "GET /v1/resources": page_of("tickets", ResourcePage, _sessions, _data_weight),
+        "GET /v1/resources": page_of("tickets", ResourcePage, _sessions),
     },
     makers={
         "POST /v1/resources/{name}/tickets": issue,
