@@ -1,4 +1,4 @@
-"""Commands that a node wraps around other commands. Clients cannot send them.
+"""Commands that follow from what clients have done. Clients cannot send them.
 
 Numbers 190 to 199.
 """
@@ -12,7 +12,7 @@ from coterie.api.fifos import ReturnTurn
 from coterie.api.jobs import ReturnJob
 from coterie.api.locks import ReleaseLock
 from coterie.api.schema.base import Command
-from coterie.api.schema.fields import Token
+from coterie.api.schema.fields import Name, SessionId, Token
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.tasks import ReleaseTasks
 from coterie.api.tickets import ReleaseTicket
@@ -34,3 +34,16 @@ class Undo(Command, frozen=True, tag=190):
         | ReturnJob
         | ReturnTurn
     )
+
+
+class RetireWorker(Command, frozen=True, tag=191):
+    """Take the share of a worker away, because its client has lost the right for the pool.
+
+    It keeps the tasks that it holds, which it may still be running. Its next `Work` reverses this.
+    """
+
+    since: ClassVar[int] = 2
+    is_urgent: ClassVar[bool] = True
+
+    session: SessionId
+    pool: Name

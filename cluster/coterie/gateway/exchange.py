@@ -19,6 +19,7 @@ import structlog
 from coterie.api.batch import Batch
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
+from coterie.api.tasks import Work
 from coterie.errors import CoterieError, NoLeader
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check, check_command
@@ -405,6 +406,8 @@ class Exchange(ABC):
                 check_command(self._context.node.machine, self._command, principal)
         except Problem as problem:
             self._withdraw(is_cancelled=True)
+            if type(command := self._command) is Work:
+                self._context.workers.retire(command.session, command.pool, self.owner)
             # What the command did before its wait remains, such as a revocation.
             problem.definite = False
             self._finish(problem.response(self._is_cbor))

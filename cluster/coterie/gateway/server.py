@@ -17,6 +17,7 @@ from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.auth.principals import Principals
 from coterie.gateway.auth.waits import WaitChecker
+from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.context import Context
@@ -224,6 +225,7 @@ class Gateway:
             hosts=settings.hosts,
             principals=settings.principals,
             waits=WaitChecker(self._node, settings.principals),
+            workers=WorkerChecker(self._node),
             audit=AuditLog(),
             otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from coterie.api.batch import Batch
 from coterie.api.jobs import JobNotFound, ReserveJob
 from coterie.api.schema.base import Command
-from coterie.api.tasks import PutTasks, RunTask
+from coterie.api.tasks import LeavePool, PutTasks, RunTask
 from coterie.gateway.auth.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
@@ -108,6 +108,10 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
             raise forbidden(principal, Need("admin", "sessions"))
     if kind in {"sessions", "access"}:
         return [Need(command.verb, kind)]
+    if type(command) is LeavePool and not principal.may("use", kind, command.pool):
+        pool = machine.tasks.pools.get(command.pool)
+        if pool is not None and command.session in pool.workers:
+            return []  # A worker that has lost the right can still return its tasks.
     verb = "admin" if _administers(machine, command) else command.verb
     if (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, verb, job)

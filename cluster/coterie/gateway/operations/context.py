@@ -11,6 +11,7 @@ from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.auth.principals import Principal, Principals
 from coterie.gateway.auth.waits import WaitChecker
+from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.operations.lanes import RequestLimits, refusal
 from coterie.gateway.operations.route import Route
@@ -43,6 +44,7 @@ class Context:
         hub: the streams of events.
         principals: finds out who sends a request.
         waits: ends the waits of clients that lose their rights.
+        workers: retires the workers of such clients.
         heartbeat_s: time between two messages of a stream without events.
         hosts: names of this node for browsers.
         otel: records spans, if OpenTelemetry is on.
@@ -66,6 +68,7 @@ class Context:
     hub: Hub
     principals: Principals
     waits: WaitChecker
+    workers: WorkerChecker
     audit: AuditLog
     heartbeat_s: float
     hosts: Container[str]

@@ -238,6 +238,11 @@ class PoolWorker:
         """Its ids, also in the tables of the pool while it waits."""
         return 0 if self.only is None else 200 * len(self.only) + text_bytes(*self.only)
 
+    @property
+    def is_retired(self) -> bool:
+        """Whether it can do no task, so that it has no share."""
+        return self.only == {}
+
     def can_do(self, run: Run) -> bool:
         """Return whether the worker can do the task of a run."""
         return self.only is None or run.task.id in self.only

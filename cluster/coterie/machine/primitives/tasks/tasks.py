@@ -18,6 +18,7 @@ from collections.abc import Iterator
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED, Failure
+from coterie.api.indirect import RetireWorker
 from coterie.api.schema.base import (
     SESSION_OBJECTS,
     NotHolder,
@@ -105,6 +106,7 @@ class Tasks(WallTimePrimitive):
             FinishTasks: self.finish,
             ReleaseTasks: self.release,
             LeavePool: self.leave_pool,
+            RetireWorker: self.retire,
             PauseTask: self.pause,
             RunTask: self.run_now,
             SetSlot: self.set_slot,
@@ -289,16 +291,29 @@ class Tasks(WallTimePrimitive):
         worker = pool.workers.get(session.id)
         if worker is None:
             return PoolLeft(name, 0)
+        return self._remove_worker(pool, worker, session)
+
+    def retire(self, command: RetireWorker, _: RequestId) -> PoolLeft:
+        """Remove a worker from a pool; or only its share, if it holds tasks."""
+        pool, session = self.pools.get(command.pool), self._core.sessions.get(command.session)
+        if pool is not None and session is not None and (worker := pool.workers.get(session.id)):
+            if not worker.held:
+                return self._remove_worker(pool, worker, session)
+            with self._core.accounts.changing(worker):
+                pool.set_only(worker, ())
+        return PoolLeft(command.pool, 0)
+
+    def _remove_worker(self, pool: Pool, worker: PoolWorker, session: Session) -> PoolLeft:
         entry = pool.entries.get(session.id)
         if entry is not None:
             pool.exit(entry)
-            core.grant(entry, Worked(name, session.id, pool.share_of(worker), (), ()))
+            self._core.grant(entry, Worked(pool.name, session.id, pool.share_of(worker), (), ()))
         freed = list(worker.held.values())
         for run in freed:
             self.runs.free(run, "released")
-        session.remove_grant((KIND, name, ""))
+        session.remove_grant((KIND, pool.name, ""))
         self.store.leave(pool, worker)
-        return PoolLeft(name, len(freed))
+        return PoolLeft(pool.name, len(freed))
 
     # Commands about schedules.
 
