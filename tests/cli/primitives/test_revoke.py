@@ -242,3 +242,14 @@ async def test_a_grant_that_ended_before_its_response_starts_no_command(shell: S
             code, out, _ = await rest_of(waiter)
     assert code == 0
     assert int(out) > int(shell.variables["TOKEN"])
+
+
+def test_the_list_marks_revoked_sessions(shell: Shell) -> None:
+    shell.line("coterie sessions revoke $COTERIE_SESSION --wait 0s")
+    lines = shell.line("coterie sessions list").out.splitlines()
+    assert [line.split("\t")[-1] for line in lines] == ["-", "session"]
+
+
+def test_a_principal_without_sessions_is_reported(shell: Shell) -> None:
+    ran = shell.line("coterie sessions revoke-all --principal tennant")
+    assert 'nothing was revoked: "tennant" has no sessions' in ran.err

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import json
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from coterie.api.sessions import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.derived import derived
+from coterie.cli.support.options import echo_err
 from coterie.cli.support.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
 from coterie.client.rpc import operations
 from coterie.client.rpc.process_name import process_name
+from coterie.client.rpc.requests import Request
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
 
 
 def with_name(values: dict[str, Any]) -> dict[str, Any]:
@@ -22,6 +27,23 @@ def with_name(values: dict[str, Any]) -> dict[str, Any]:
     if values["name"] is not None or click.get_current_context().params["request_key"]:
         return values
     return values | {"name": process_name("coterie", os.getppid())}
+
+
+def _with_revoked(page: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the sessions, each with the kind of its first revocation: "session", "lock", …."""
+    return [
+        one | {"revoked": one["revoked"][0]["kind"]} if one.get("revoked") else one
+        for one in page["sessions"]
+    ]
+
+
+def _revoke_all(client: BlockingClient, request: Request) -> dict[str, Any]:
+    """Revoke the sessions of a principal; warn if it has none, because its name may be misspelled."""
+    revoked = client.call(request).body
+    if not revoked["sessions"]:
+        command = click.get_current_context().command_path
+        echo_err(f'{command}: nothing was revoked: "{revoked["principal"]}" has no sessions')
+    return revoked
 
 
 def with_meta(body: dict[str, Any]) -> dict[str, Any]:
@@ -134,7 +156,9 @@ GROUP = PrimitiveCommand(
                 "waits#",
                 "meta",
                 "principal",
+                "revoked",
             ),
+            view=_with_revoked,
             examples=("coterie sessions list", "coterie sessions list -o name | head -1"),
         ),
         Verb(
@@ -155,6 +179,7 @@ GROUP = PrimitiveCommand(
         Verb(
             name="revoke-all",
             operation=operations.revoke_sessions,
+            run=_revoke_all,
             details="They end when their clients close them, or after their TTL. --force ends them now, "
             "which frees their memory.",
             examples=('coterie sessions revoke-all --principal worker --reason "token leaked"',),
