@@ -19,6 +19,7 @@ import structlog
 from coterie.api.batch import Batch
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
+from coterie.api.tasks import Work
 from coterie.errors import CoterieError, NoLeader
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check, check_command
@@ -27,6 +28,7 @@ from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_L
 from coterie.gateway.operations.context import Context, Credentials
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
+from coterie.gateway.operations.payloads import has_large_payloads
 from coterie.gateway.operations.route import (
     Lane,
     Local,
@@ -45,6 +47,9 @@ from coterie.shares import Pool
 
 LARGE_BYTES: Final = 2 * 1024
 """With access control, the bytes of larger requests count for their owner."""
+
+_NAME_BYTES: Final = 128
+"""Memory of a short name in a command, with the right that it needs."""
 
 _HOLDER_MEMBERS: Final = {"job_reserved": "session", "not_issuer": "issuer"}
 """The member of a refusal with the session that is in the way, unless it is `holder`."""
@@ -227,8 +232,11 @@ class Exchange(ABC):
         if getattr(command, "wait_ms", 0) > 0:
             self._begin_wait()
             self._enter(Lane.WAIT)
+            self._count_names(len(self._needs) + len(getattr(command, "only", None) or ()))
         else:
             self._enter(Lane.KEEPALIVE if command.is_urgent else route.lane)
+        if type(command) is Work and self._command is not None:
+            self._context.workers.check(command.pool, self._started)
         self._submit(command, key, fingerprint)
         if self.waits and self._command is not None:
             self._context.waits.add(self._check_wait, self._principal)
@@ -278,6 +286,15 @@ class Exchange(ABC):
                 "withdrawn", "the client has closed its side of the connection; request again"
             )
 
+    def _count_names(self, number: int) -> None:
+        """Count the memory of the names that a wait keeps, which is many times their length."""
+        size, pool = number * _NAME_BYTES, self._context.admission.bytes
+        if size > LARGE_BYTES and self._command is not None:
+            owner, counted = self._bytes or (self.owner, 0)
+            if not pool.take(owner, size):
+                raise refusal(pool, owner, "bytes of requests in progress")
+            self._bytes = owner, counted + size
+
     def _enter(self, lane: Lane) -> None:
         pool = self._context.admission.lanes[lane]
         if not pool.take(self.owner):
@@ -289,9 +306,11 @@ class Exchange(ABC):
     def _on_reply(self, reply: Reply) -> None:
         if self._read_request is None:
             self._reply = reply
-            self._context.scheduler.respond_later(self, reply)
-        else:
-            self._context.scheduler.defer(self, partial(self.respond, reply))
+            # One log entry can have a thousand large outcomes, which take turns like reads.
+            if self._command is None or not has_large_payloads(reply):
+                self._context.scheduler.respond_later(self, reply)
+                return
+        self._context.scheduler.defer(self, partial(self.respond, reply))
 
     def respond(self, reply: Reply) -> None:
         """Respond with the node's reply, unless the client has disconnected."""
@@ -387,6 +406,8 @@ class Exchange(ABC):
                 check_command(self._context.node.machine, self._command, principal)
         except Problem as problem:
             self._withdraw(is_cancelled=True)
+            if type(command := self._command) is Work:
+                self._context.workers.retire(command.session, command.pool, self.owner)
             # What the command did before its wait remains, such as a revocation.
             problem.definite = False
             self._finish(problem.response(self._is_cbor))
@@ -401,7 +422,7 @@ class Exchange(ABC):
         if is_cancelled and isinstance(reply, RequestAnswered) and reply.outcome is not None:
             # The node has replied, but the response was not sent yet.
             for command in undo(reply.outcome, level=node.machine.level, has_key=True):
-                node.issue(command)
+                node.issue(command, principal=self.owner)
         if self._task is not None:
             self._task.cancel()
         self._context.scheduler.cancel(self)

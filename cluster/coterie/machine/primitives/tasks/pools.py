@@ -206,6 +206,10 @@ class WorkerQueueEntry(QueueEntry):
     session: str
     only: dict[str, None] | None = None
 
+    @property
+    def queue_count(self) -> int:
+        return 1 + len(self.only or ())
+
 
 @dataclass(slots=True, eq=False)
 class PoolWorker:
@@ -233,6 +237,11 @@ class PoolWorker:
     def data_bytes(self) -> int:
         """Its ids, also in the tables of the pool while it waits."""
         return 0 if self.only is None else 200 * len(self.only) + text_bytes(*self.only)
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether it can do no task, so that it has no share."""
+        return self.only == {}
 
     def can_do(self, run: Run) -> bool:
         """Return whether the worker can do the task of a run."""
