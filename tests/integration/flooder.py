@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import re
 import resource
 import socket
+import ssl
 import struct
 import sys
 from collections import Counter
@@ -28,6 +30,8 @@ _LENGTH = re.compile(rb"(?i)content-length: (\d+)")
 _ITEM = re.compile(rb"\[\d+,(\d{3}),")
 _RESET = struct.pack("ii", 1, 0)
 _numbers = itertools.count(1)
+_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_TLS.check_hostname, _TLS.verify_mode = False, ssl.CERT_NONE
 
 
 class Flood(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,7 +39,9 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         how: "http" and "channel" send a request for each response, "unread" reads no responses,
-            "no body" sends only heads, and "leaving" disconnects after each request.
+            "no body" sends only heads, and "leaving" disconnects after each request. "idle" stays
+            connected after one response. "hello" sends only the first message of a TLS handshake, at the
+            same moment on all connections.
         in_flight: operations on each channel.
         token: None for a stranger.
     """
@@ -44,9 +50,10 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
     call: str
     body: Any = None
     token: str | None = None
-    how: Literal["http", "channel", "unread", "no body", "leaving"] = "http"
+    how: Literal["http", "channel", "unread", "no body", "leaving", "idle", "hello"] = "http"
     connections: int = 100
     in_flight: int = 200
+    has_tls: bool = False
 
     def head(self, call: str, *fields: str) -> bytes:
         token = () if self.token is None else (f"Authorization: Bearer {self.token}",)
@@ -84,6 +91,15 @@ def _new(text: bytes) -> bytes:
     return text.replace(b"NEW", b"%09d" % next(_numbers))
 
 
+@functools.cache
+def client_hello() -> bytes:
+    """Return the first message of a TLS handshake."""
+    outgoing = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        _TLS.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    return outgoing.read()
+
+
 class _Client:
     """The connections of one flood."""
 
@@ -117,6 +133,14 @@ class _Client:
 
     async def _use(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         how = self._flood.how
+        if how == "hello":
+            await asyncio.sleep(0.8 - asyncio.get_running_loop().time() % 0.8)
+            writer.write(client_hello())
+            await reader.readexactly(1)
+            self._statuses["hello"] += 1
+            return
+        if self._flood.has_tls:
+            await writer.start_tls(_TLS)
         if how == "channel":
             await self._use_channel(reader, writer)
         while True:
@@ -135,6 +159,9 @@ class _Client:
                 return
             for length in _LENGTH.findall(head):
                 await reader.readexactly(int(length))
+            if how == "idle":
+                await reader.read()
+                return
 
     async def _use_channel(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import ssl
 import string
 import time
 from collections import Counter
@@ -20,6 +21,7 @@ from typing import Any
 import aiohttp
 import pytest
 import pytest_asyncio
+import trustme
 import yarl
 
 from coterie import Client
@@ -27,6 +29,7 @@ from coterie.api.contract import OPERATIONS
 from coterie.gateway.openapi.example_requests import EXAMPLES
 from coterie.gateway.openapi.examples import ExampleRequest
 from coterie.gateway.operations.router import Router
+from coterie.launcher.cluster import HOST, LocalMember
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, repeated, started
 from tests.integration.flooder import Flood, Run, flooder
@@ -41,6 +44,12 @@ RIGHTS = {
     # The names of all examples.
     "tenant": [f"admin */{letter}" for letter in string.ascii_lowercase[:-1]],
 }
+
+
+class TlsMember(LocalMember):
+    @property
+    def url(self) -> str:
+        return f"https://{self.http}"
 
 
 @dataclass
@@ -73,11 +82,13 @@ class Arena:
 
     def flood(self, call: str, body: object = None, *, node: str = "", **more: Any) -> Flood:
         """Return a flood; by default at the leader."""
-        host, port = self.cluster.members[node or self.leader].http
+        member = self.cluster.members[node or self.leader]
+        host, port = member.http
         return Flood(
             address=(host, port),
             call=call.replace(" ", "%20").replace("%20", " ", 1),
             body=body,
+            has_tls=isinstance(member, TlsMember),
             **more,
         )
 
@@ -170,13 +181,30 @@ def _summary(seconds: list[float]) -> str:
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def arena(tmp_path: Path) -> AsyncIterator[Arena]:
-    """Start a new cluster, because the peak of its memory never decreases."""
+async def arena(
+    tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Arena]:
+    """Start a new cluster, because the peak of its memory never decreases. Its parameter can be "tls"."""
+    settings: dict[str, Any] = {"access": True, "memory_max": MEMORY_MAX}
+    tls = ssl.create_default_context()
+    if has_tls := hasattr(request, "param"):
+        authority, file = trustme.CA(), str(tmp_path / "node.pem")
+        authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(file)
+        authority.cert_pem.write_to_path(ca := str(tmp_path / "ca.pem"))
+        authority.configure_trust(tls)
+        monkeypatch.setenv("COTERIE_CA", ca)
+        settings |= {"http_tls_cert": file, "http_tls_key": file}
     async with (
-        started(tmp_path / "cluster", access=True, memory_max=MEMORY_MAX) as cluster,
-        aiohttp.ClientSession(connector=aiohttp.TCPConnector(force_close=True)) as http,
+        started(tmp_path / "cluster", is_founded=False, **settings) as cluster,
+        aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, force_close=True, ssl=tls)
+        ) as http,
         flooder() as run,
     ):
+        if has_tls:
+            for name, member in cluster.members.items():
+                cluster.members[name] = TlsMember(name, member.http, member.listen)
+        await cluster.found()
         arena = Arena(cluster, http, run, await cluster.leader())
         for name, rights in RIGHTS.items():
             await arena.must(None, f"PUT /v1/roles/{name}", {"rights": rights})
@@ -299,3 +327,32 @@ async def test_attack(arena: Arena, prepare: Callable[[Arena], Awaitable[Sequenc
     """Each of these has stopped other clients, or exceeded the memory of a node."""
     statuses = await arena.attack(8, *await prepare(arena))
     assert "500" not in statuses
+
+
+async def handshakes(arena: Arena) -> Sequence[Flood]:
+    return [arena.flood("ClientHello", how="hello", connections=500)]
+
+
+async def idle_after_large_requests(arena: Arena) -> Sequence[Flood]:
+    more = {"token": TENANT, "how": "idle", "connections": 400}
+    return [arena.flood("POST /v1/tubes/a/jobs", {"body": "x" * 300_000}, **more)]
+
+
+@pytest.mark.parametrize("arena", ["tls"], indirect=True)
+@pytest.mark.parametrize("prepare", [handshakes, idle_after_large_requests, unread_responses])
+async def test_attack_with_tls(
+    arena: Arena, prepare: Callable[[Arena], Awaitable[Sequence[Flood]]]
+) -> None:
+    await test_attack(arena, prepare)
+
+
+@pytest.mark.parametrize("arena", ["tls"], indirect=True)
+async def test_many_clients_connect_with_tls_at_once(arena: Arena) -> None:
+    """They are more than the node has connections, so some must try again."""
+
+    async def connect() -> bool:
+        with contextlib.suppress(aiohttp.ClientError):
+            return (await arena.ask(VICTIM, "GET /v1/whoami"))[0] == 200
+        return False
+
+    await asyncio.gather(*(until(connect, "a response") for _ in range(1_000)))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, ClassVar, Final
+from typing import ClassVar, Final
 
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import reason_of
@@ -143,7 +143,8 @@ class ApiCertificates(Certificates):
     expected = "a certificate for servers"
 
     def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        server = _PortContext(ssl.PROTOCOL_TLS_SERVER)
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server.options |= ssl.OP_NO_RENEGOTIATION
         if self._ca is not None:
             with _reading(f'http_tls_client_ca: "{self._ca}"', "certificates (PEM)"):
                 server.load_verify_locations(self._ca)
@@ -165,39 +166,6 @@ def load_all(config: Config) -> dict[str, Certificates]:
     """
     kinds = {kind.settings[0]: kind for kind in (Certificates, ApiCertificates)}
     return {key: kind(config) for key, kind in kinds.items() if getattr(config, key) is not None}
-
-
-class _PortContext(ssl.SSLContext):
-    """Sends a readable response to clients that use http instead of https."""
-
-    def wrap_bio(
-        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any
-    ) -> ssl.SSLObject:
-        made = super().wrap_bio(incoming, outgoing, *args, **options)
-        assert isinstance(made, _PortObject)
-        made.outgoing = outgoing
-        return made
-
-
-class _PortObject(ssl.SSLObject):
-    outgoing: ssl.MemoryBIO
-
-    def do_handshake(self) -> None:
-        try:
-            super().do_handshake()
-        except ssl.SSLError as error:
-            if error.reason != "HTTP_REQUEST":
-                raise
-            self.outgoing.write(_USE_HTTPS)
-            # The event loop sends the response, and closes the connection after the time limit.
-            raise ssl.SSLWantReadError from error
-
-
-_PortContext.sslobject_class = _PortObject
-_USE_HTTPS: Final = (
-    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 45\r\n"
-    b"Connection: close\r\n\r\nthis port expects TLS (HTTPS); use https://\r\n"
-)
 
 
 def _end_of(certificate: Mapping[str, object]) -> float:

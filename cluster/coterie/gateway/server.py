@@ -68,6 +68,8 @@ LAST_RESPONSE_S = 1.0
 
 # The memory of an idle connection and of a request in progress, as measured.
 _CONNECTION_BYTES = 20 * 1024
+# With TLS, also the state of OpenSSL, half a record, and the data that waits for a turn.
+_TLS_CONNECTION_BYTES = 80 * 1024
 _REQUEST_BYTES = 4 * 1024
 
 
@@ -186,13 +188,13 @@ class Gateway:
             OSError: the address is in use, or does not belong to this machine.
         """
         if self._server is None:
-            self._server = self._make_server()
+            self._server = self._make_server(has_tls=tls is not None)
         await self._server.start(host, port, tls)
 
-    def _make_server(self) -> HttpServer:
+    def _make_server(self, *, has_tls: bool = False) -> HttpServer:
         loop = asyncio.get_running_loop()
         settings, metrics, routes = self._settings, self._metrics, self._all_routes()
-        self._limits = limits = _connection_limits(settings, self._clock)
+        self._limits = limits = _connection_limits(settings, self._clock, has_tls=has_tls)
         self._context = context = Context(
             node=self._node,
             loop=loop,
@@ -298,10 +300,13 @@ def _pools(context: Context) -> dict[str, Pool]:
     }
 
 
-def _connection_limits(settings: GatewaySettings, clock: Callable[[], float]) -> Limits:
+def _connection_limits(
+    settings: GatewaySettings, clock: Callable[[], float], *, has_tls: bool
+) -> Limits:
     """Return the limits of the connections. They depend on the number of files that may be open."""
     is_on = settings.principals.is_on
-    wanted = settings.fitted(settings.connections_max, _CONNECTION_BYTES, 4)
+    size = _TLS_CONNECTION_BYTES if has_tls else _CONNECTION_BYTES
+    wanted = settings.fitted(settings.connections_max, size, 4)
     # A port gets at most half of the descriptors, so the shares must be of that half.
     allowed = descriptors.clients_max() / (2 if is_on else 1)
     if allowed < wanted:

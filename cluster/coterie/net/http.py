@@ -25,6 +25,7 @@ from coterie.net.limits import UNCOUNTED_BYTES, Limits
 from coterie.net.listener import Listener
 from coterie.net.senders import Networks, address_text, client_address
 from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
+from coterie.net.tls_transport import TlsTransport
 from coterie.shares import EVERYBODY, Pool, Turns
 
 SERVER: Final = "Coterie"
@@ -377,7 +378,7 @@ class Connection(web.RequestHandler):
     def eof_received(self) -> bool:  # type: ignore[override]  # aiohttp always closes
         """Return whether to keep the connection open for a response."""
         self._is_half_closed = True
-        # TLS connections of asyncio cannot be half closed.
+        # TLS connections cannot be half closed.
         if self._is_ending or self._is_waiting or self.ssl_context is not None:
             self._is_ending = True
             return False
@@ -561,6 +562,8 @@ class Connection(web.RequestHandler):
         if not self._server.limits.identify(self, owner):
             return False
         self.owner = owner
+        if owner != EVERYBODY and isinstance(self.transport, TlsTransport):
+            self.transport.owner = owner
         return True
 
     def set_idle(self, is_idle: bool) -> None:

@@ -6,6 +6,7 @@ next new connection, or by a periodic sweep.
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol
@@ -294,6 +295,11 @@ class Limits:
         self._surplus.pop(connection, None)
         self._silent.pop(connection, None)
         self._idle.pop(connection, None)
+
+    def set_queued(self, connection: Closable, is_queued: bool) -> None:
+        """Set whether a new connection waits for the node. Its time to send a token starts afterwards."""
+        if connection in self._open:
+            self._open[connection] = math.inf if is_queued else self._clock()
 
     def begin(self, connection: Closable) -> None:
         """Mark the connection as busy: the time limits of its request apply."""

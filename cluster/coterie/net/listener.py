@@ -10,12 +10,13 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from coterie.net.keepalive import keep_alive
 from coterie.net.limits import Limits
-from coterie.net.tls import Handshake
+from coterie.net.tls_transport import TlsServer, TlsTransport
 
 BACKLOG: Final = 4096
 ACCEPTS_PER_ITERATION: Final = 8
@@ -27,11 +28,13 @@ class Listener:
     """The listening sockets of a server.
 
     Args:
-        limits: counts the connections during their TLS handshakes.
-        make: returns the protocol of a new connection.
+        limits, make, negotiates_tls: see `TlsServer`.
     """
 
-    def __init__(self, limits: Limits, make: Callable[[], asyncio.Protocol]) -> None:
+    def __init__(
+        self, limits: Limits, make: Callable[[], asyncio.Protocol], *, negotiates_tls: bool = False
+    ) -> None:
+        self._tls = TlsServer(limits, make, negotiates_tls=negotiates_tls)
         self._limits = limits
         self._make = make
         self._sockets: list[socket.socket] = []
@@ -65,13 +68,13 @@ class Listener:
             sock.close()
 
     async def stop(self) -> None:
-        """Close, end the TLS handshakes, and wait until all other connections have their protocols."""
+        """Close, wait until all connections have their protocols, and end the TLS handshakes."""
         self.close()
-        for connection in self._limits:
-            if isinstance(connection, Handshake):
-                connection.force_close()
         if self._starting:
             await asyncio.wait(self._starting)
+        for connection in self._limits:
+            if isinstance(connection, TlsTransport):
+                connection.abort()
 
     def _listen(self, sock: socket.socket, tls: ssl.SSLContext | None) -> None:
         if sock in self._sockets:
@@ -88,16 +91,12 @@ class Listener:
                 loop.remove_reader(sock)
                 loop.call_later(RETRY_S, self._listen, sock, tls)
                 return
-            if tls is None:
-                self._start(self._connect(client))
-            else:
-                self._start(Handshake(client, peer, self._limits).run(tls, self._make))
+            make = self._make if tls is None else partial(TlsTransport, self._tls, tls, peer[0])
+            task = loop.create_task(_connect(client, make))
+            self._starting.add(task)
+            task.add_done_callback(self._starting.discard)
 
-    def _start(self, connecting: Coroutine[None, None, None]) -> None:
-        task = asyncio.get_running_loop().create_task(connecting)
-        self._starting.add(task)
-        task.add_done_callback(self._starting.discard)
 
-    async def _connect(self, client: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # The client has disconnected.
-            await asyncio.get_running_loop().connect_accepted_socket(self._make, client)
+async def _connect(client: socket.socket, make: Callable[[], asyncio.BaseProtocol]) -> None:
+    with contextlib.suppress(OSError):  # The client has disconnected.
+        await asyncio.get_running_loop().connect_accepted_socket(make, client)

@@ -1,20 +1,12 @@
-"""TLS for the ports of clients."""
+"""The certificates of clients."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import socket
 import ssl
 from collections.abc import Callable
-from typing import Final
 
 from coterie.host.clock import wall_ms
-from coterie.net.limits import Limits
-
-HANDSHAKE_S: Final = 10.0
-CLOSE_S: Final = 1.0
-"""Time limit for the client to confirm that a connection is closed."""
 
 
 def names_in(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> tuple[str, ...]:
@@ -52,39 +44,3 @@ def _valid_for_s(connection: asyncio.BaseTransport | asyncio.StreamWriter) -> fl
     if not certificate:
         return None
     return ssl.cert_time_to_seconds(certificate["notAfter"]) - wall_ms() / 1000
-
-
-class Handshake:
-    """A new connection until TLS is established.
-
-    It counts as a connection from the start, so that clients cannot use up the descriptors with incomplete
-    handshakes.
-
-    Args:
-        peer: the address of the client.
-    """
-
-    def __init__(self, client: socket.socket, peer: object, limits: Limits):
-        self._socket = client
-        self._limits = limits
-        limits.opened(self, limits.owner_at(peer))
-
-    def force_close(self) -> None:
-        """Close the connection."""
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-
-    async def run(self, context: ssl.SSLContext, make: Callable[[], asyncio.Protocol]) -> None:
-        """Establish TLS, and pass the connection to a new protocol."""
-        try:
-            await asyncio.get_running_loop().connect_accepted_socket(
-                make,
-                self._socket,
-                ssl=context,
-                ssl_handshake_timeout=HANDSHAKE_S,
-                ssl_shutdown_timeout=CLOSE_S,
-            )
-        except OSError:
-            pass  # The client has disconnected, or does not accept the certificate.
-        finally:
-            self._limits.closed(self)

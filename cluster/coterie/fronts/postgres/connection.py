@@ -6,7 +6,6 @@ Every function takes effect immediately, so ROLLBACK cannot undo it; it returns 
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -20,6 +19,7 @@ from coterie.fronts.postgres.wire import Bind, Column, Malformed
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.fronts.shared.tcp import READ_BYTES, ClientReader
 from coterie.net.tls import lacks_certificate
+from coterie.net.tls_transport import TlsTransport
 
 WRITTEN_BYTES: Final = 64 * 1024
 START_UP_S: Final = 60.0
@@ -79,7 +79,6 @@ class ConnectionHooks:
         cancel: cancels the statement of the connection with this process id and secret.
         asks_password: users sign in with their access tokens.
         is_draining: close connections when they are idle.
-        tls: if set, clients have to use TLS.
     """
 
     find_functions: Callable[[ConnectionInfo], Functions]
@@ -88,7 +87,6 @@ class ConnectionHooks:
     cancel: Callable[[int, int], None]
     asks_password: bool = False
     is_draining: bool = False
-    tls: ssl.SSLContext | None = None
 
 
 class PostgresConnection:
@@ -193,12 +191,15 @@ class PostgresConnection:
 
     async def _start_up(self) -> bool:
         """Handle the start-up; return False if the connection must be closed."""
+        transport = self._writer.transport
+        needs_tls = transport if isinstance(transport, TlsTransport) else None
         while (message := await self._receive()) is not None:
             if len(message.body) < 4:
                 raise Malformed("invalid start-up message: the protocol version is missing")
             code = wire.FieldReader(message.body).int4()
-            if code == wire.SSL_REQUEST and self._hooks.tls is not None:
-                await self._start_tls(self._hooks.tls)
+            if code == wire.SSL_REQUEST and needs_tls is not None:
+                self._start_tls(needs_tls)
+                needs_tls = None
             elif code in {wire.SSL_REQUEST, wire.GSS_REQUEST}:
                 self._send(b"N")
             elif code == wire.CANCEL_REQUEST:
@@ -206,10 +207,11 @@ class PostgresConnection:
                 self._hooks.cancel(reader.uint4(), reader.uint4())
                 return False
             elif code >> 16 == wire.PROTOCOL_3_0 >> 16:
-                if self._hooks.tls and not self._writer.get_extra_info("sslcontext"):
+                if needs_tls is not None:
                     raise SqlError("28000", "connection requires TLS", "Use sslmode=require.")
                 if lacks_certificate(self._writer):
                     raise SqlError("28000", "connection requires a valid client certificate")
+                self._reader.close_at_expiry(self._writer)
                 return await self._start(message.body)
             else:
                 raise SqlError(
@@ -219,17 +221,12 @@ class PostgresConnection:
                 )
         return False
 
-    async def _start_tls(self, context: ssl.SSLContext) -> None:
+    def _start_tls(self, transport: TlsTransport) -> None:
         if self._messages.buffered or self._reader.unread:
             # An attacker in the network could have added it.
             raise Malformed("received unencrypted data after the request for TLS")
         self._writer.write(b"S")
-        try:
-            await self._writer.start_tls(context)
-        except (OSError, AttributeError) as error:
-            # asyncio has no transport if the client has disconnected.
-            raise ConnectionResetError("the TLS handshake failed") from error
-        self._reader.close_at_expiry(self._writer)
+        transport.start_tls()
 
     async def _start(self, body: bytes) -> bool:
         version, given = wire.read_startup(body)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from typing import Final
 
 from coterie.config.settings import Config
@@ -34,14 +33,9 @@ class PostgresFront(Front):
             self._cancel,
             asks_password=context.sign_in is not None,
         )
-        self._server = TcpServer("postgres", self._serve)
+        self._server = TcpServer("postgres", self._serve, negotiates_tls=True)
         self._open: dict[tuple[int, int], PostgresConnection] = {}
         self._key_count = 0
-
-    async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
-        """Listen on an address. The protocol starts TLS after its first message."""
-        self._hooks.tls = tls
-        await super().start(host, port)
 
     def drain(self) -> None:
         """Accept no new connections, and close the others when they are idle."""

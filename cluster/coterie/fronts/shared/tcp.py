@@ -99,15 +99,23 @@ class TcpServer:
     Args:
         name: for log messages.
         connections_max: further connections are closed immediately.
+        negotiates_tls: connections are not encrypted until `serve` calls `TlsTransport.start_tls`.
     """
 
-    def __init__(self, name: str, serve: Serve, *, connections_max: int = CONNECTIONS_MAX):
+    def __init__(
+        self,
+        name: str,
+        serve: Serve,
+        *,
+        connections_max: int = CONNECTIONS_MAX,
+        negotiates_tls: bool = False,
+    ):
         self.name = name
         self._serve = serve
         self._limits = Limits(
             limit=connections_max, head_timeout_s=math.inf, idle_timeout_s=math.inf, clock=monotonic
         )
-        self._listener = Listener(self._limits, self._accept)
+        self._listener = Listener(self._limits, self._accept, negotiates_tls=negotiates_tls)
         self._open: set[asyncio.Task[None]] = set()
 
     @property
