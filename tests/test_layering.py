@@ -43,6 +43,7 @@ TIMERS = (
     "net/http.py",
     "net/listener.py",
     "net/tls.py",
+    "net/tls_transport.py",
     "gateway/auth/audit.py",
     "gateway/auth/waits.py",
     "gateway/operations/scheduler.py",

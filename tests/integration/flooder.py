@@ -44,6 +44,7 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
             same moment on all connections.
         in_flight: operations on each channel.
         token: None for a stranger.
+        source: the IP address of the client.
     """
 
     address: tuple[str, int]
@@ -54,6 +55,7 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
     connections: int = 100
     in_flight: int = 200
     has_tls: bool = False
+    source: str | None = None
 
     def head(self, call: str, *fields: str) -> bytes:
         token = () if self.token is None else (f"Authorization: Bearer {self.token}",)
@@ -123,6 +125,8 @@ class _Client:
                 if self._flood.how == "unread":
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)
+                if self._flood.source is not None:
+                    sock.bind((self._flood.source, 0))
                 await loop.sock_connect(sock, self._flood.address)
                 reader, writer = await asyncio.open_connection(sock=sock.dup(), limit=1 << 16)
                 try:

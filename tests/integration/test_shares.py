@@ -1,6 +1,6 @@
 """Neither a stranger nor a tenant can stop another tenant, or make a node exceed its memory.
 
-The attacker and the other tenant have the same address. `pytest -s` prints what each of them saw.
+The attacker and the other tenant usually have the same address. `pytest -s` prints what each of them saw.
 """
 
 from __future__ import annotations
@@ -95,13 +95,14 @@ class Arena:
     async def attack(self, seconds: float, *floods: Flood) -> Counter[str]:
         """Check that the victim keeps its lease and is served during floods; return their statuses."""
         statuses: Counter[str] = Counter()
+        # If the floods cause an election, the victim must not escape to the new leader.
+        url = self.cluster.members[self.leader].url
 
         async def attempt() -> bool:
             self.leader = await self.cluster.leader()
             is_over = asyncio.Event()
             cycles_s: list[float] = []
             renewals_s: list[float] = []
-            url = self.cluster.members[self.leader].url
             async with Client(url, token=VICTIM) as client:
                 holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
                 await is_held.wait()
@@ -330,7 +331,8 @@ async def test_attack(arena: Arena, prepare: Callable[[Arena], Awaitable[Sequenc
 
 
 async def handshakes(arena: Arena) -> Sequence[Flood]:
-    return [arena.flood("ClientHello", how="hello", connections=500)]
+    """From another address: before its handshake, nothing else distinguishes the victim."""
+    return [arena.flood("ClientHello", how="hello", connections=3_000, source="127.0.0.2")]
 
 
 async def idle_after_large_requests(arena: Arena) -> Sequence[Flood]:
