@@ -51,7 +51,9 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
     call: str
     body: Any = None
     token: str | None = None
-    how: Literal["http", "channel", "unread", "no body", "leaving", "leaving channel", "idle", "hello"] = "http"
+    how: Literal[
+        "http", "channel", "unread", "no body", "leaving", "leaving channel", "idle", "hello"
+    ] = "http"
     connections: int = 100
     in_flight: int = 200
     has_tls: bool = False

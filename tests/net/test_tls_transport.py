@@ -131,7 +131,7 @@ async def test_waiting_for_a_turn_does_not_count_as_silence(server: Server) -> N
     await until(lambda: all(client.has_response() for client in waiting))
     server.now += SILENT_S
     server.limits.sweep()
-    assert len(server.limits) == server.limits.strangers.allowance
+    assert len(server.limits) == server.limits.pool.limit // 2
 
 
 async def test_tiny_records_take_turns(server: Server) -> None:
@@ -143,6 +143,17 @@ async def test_tiny_records_take_turns(server: Server) -> None:
     await until(lambda: len(b"".join(server.received)) == 2_001)
     assert server.received.index(b"y") < 4
     assert max(map(len, server.received)) < STEP_BYTES / 20
+
+
+async def test_records_of_strangers_have_the_turns_of_one_principal(server: Server) -> None:
+    flood = [await server.establish(f"10.0.1.{n}") for n in range(12)]
+    tenant = await server.establish()
+    tenant.transport.owner = "tenant"
+    for client in (*flood, tenant):
+        client.tls.write((b"y" if client is tenant else b"x") * 3 * STEP_BYTES)
+        client.flush()
+    await until(lambda: len(server.received) == 13)
+    assert b"y" in b"".join(server.received[:2])
 
 
 async def test_a_paused_protocol_gets_its_data_later(server: Server) -> None:

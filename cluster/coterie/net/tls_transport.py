@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 
 from coterie.host.clock import monotonic
 from coterie.net.limits import Limits
-from coterie.shares import Turns, stranger
+from coterie.shares import Turns, group_of, stranger
 
 HANDSHAKE_S: Final = 10.0
 CLOSE_S: Final = 1.0
@@ -45,10 +45,10 @@ class Steps:
         self._turns: Turns[TlsTransport, None] = Turns()
         self._left_s = ITERATION_S
 
-    def run(self, connection: TlsTransport) -> bool:
+    def run(self, owner: str, connection: TlsTransport) -> bool:
         """Run the next step of a connection; return False if it must wait for a turn."""
         if self._left_s <= 0:
-            self._turns.add(connection.owner, connection, None)
+            self._turns.add(owner, connection, None)
             return False
         self._spend(connection.step)
         return True
@@ -291,8 +291,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         server = self._server
         while not self._is_queued and self._has_step():
             if self._is_established:
-                self._is_queued = not server.records.run(self)
-            elif not server.handshakes.run(self):
+                self._is_queued = not server.records.run(group_of(self.owner), self)
+            elif not server.handshakes.run(self.owner, self):
                 self._is_queued = True
                 server.limits.set_queued(self, True)
         self._update_reading()
