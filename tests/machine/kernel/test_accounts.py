@@ -220,7 +220,7 @@ def test_a_principal_gets_half_of_the_real_memory(
     )
     drive.ask(*(PutTasks(f"p{number}", ()) for number in range(30)))
     ann = Client(drive, "ann")
-    gc.collect(1)
+    gc.collect()  # Only a full collection empties the free lists, whose objects are not traced.
     tracemalloc.start()
     try:
         _, refusal = ann.fill(lambda number: FLOODS[flood](ann, number))
