@@ -52,7 +52,12 @@ $(VENV)/.bytecode: $(TESTING)
 
 .PHONY: long
 long: toxiproxy programs ## the slow tests: partitions, most real clusters, browsers, recipes; CI runs them too
-	@$(TESTS) -m long $(ARGS)
+	@$(TESTS) -m "long and not floods" $(ARGS)
+
+# One at a time: with other tests beside them, the nodes would get too little of the processors.
+.PHONY: floods
+floods: $(READY) ## hostile clients beside a tenant with a short lease; CI runs them too
+	@$(BIN)/python -m pytest -m floods tests/integration $(ARGS)
 
 .PHONY: unit
 unit: $(READY) ## all tests except tests/integration (ARGS="-k locks" selects)
@@ -60,7 +65,7 @@ unit: $(READY) ## all tests except tests/integration (ARGS="-k locks" selects)
 
 .PHONY: integration
 integration: $(READY) ## the tests of real processes
-	@$(TESTS) tests/integration $(ARGS)
+	@$(TESTS) -m "not floods" tests/integration $(ARGS)
 
 WALKS ?= 10
 

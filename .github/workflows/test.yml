@@ -24,6 +24,7 @@ jobs:
         target: [test]
         include:
           - { python: "3.11", target: long }
+          - { python: "3.11", target: floods }
     # The long tests download Chromium and other programs from Debian; Ubuntu has Chromium only as a snap.
     container: python:${{ matrix.python }}-bookworm
     steps:

@@ -265,7 +265,8 @@ class Load(Clients):
         try:
             grant = await client.acquire(session, lock, wait_ms=WAIT_MS)
         except Refused as refused:
-            assert refused.code == "lock_held", refused
+            # The SDK cancels an overdue attempt, and the node then undoes its grant.
+            assert refused.code in {"lock_held", "grant_ended"}, refused
             return
         hold = Hold(lock, session, grant.token, time.monotonic())
         self.history.holds.append(hold)

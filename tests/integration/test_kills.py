@@ -173,9 +173,11 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
 
     await until(is_behind, f"a snapshot of {restarts} behind {left_at}")
     await cluster.kill(restarts)
-    newest = cluster.snapshot_index(restarts)
     await cluster.start(restarts)
     await cluster.until_ready(restarts)
+    await cluster.agree()
+    # Only now, because the leader may have sent a newer one.
+    newest = cluster.snapshot_index(restarts)
 
     async with (
         streams() as http,

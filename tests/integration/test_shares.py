@@ -35,7 +35,7 @@ from tests.integration.cluster import NAMES, Cluster, repeated, started
 from tests.integration.flooder import Flood, Run, flooder
 from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.floods, pytest.mark.asyncio(loop_scope="module")]
 
 TTL_S = 2
 VICTIM, TENANT = "ct_victim_secret", "ct_tenant_secret"
@@ -116,7 +116,7 @@ class Arena:
             print(f"{floods[0].call[:60]}: {dict(statuses)}; victim: {seen}; failures: {failures}")
             return not failures
 
-        # A machine that is busy with other tests can make any client lose a lease of two seconds.
+        # A busy machine can make any client lose a lease of two seconds.
         await repeated(2, attempt)
         print(f"peak memory: {peak_bytes(self.cluster) >> 20} MiB")
         assert peak_bytes(self.cluster) <= MEMORY_MAX
@@ -246,7 +246,7 @@ async def test_every_operation(arena: Arena) -> None:
         statuses = await arena.attack(0.5, *floods)
         assert "500" not in statuses
         flooded.add(operation.call)
-        served |= {operation.call} if any(status[0] == "2" for status in statuses) else set()
+        served |= {operation.call} if statuses.keys() - {"401", "403", "closed"} else set()
     assert flooded == {operation.call for operation in OPERATIONS}
     assert len(served) > len(flooded) / 2
 

@@ -463,6 +463,8 @@ class Client:
 
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
+            GrantEnded: the grant ended before its response arrived, for example during a failover.
+                Release its token, and call again. `Session.lock` does this itself.
 
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000)

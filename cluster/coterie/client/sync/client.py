@@ -1162,6 +1162,8 @@ class SyncClient(ClientMixin):
 
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
+            GrantEnded: the grant ended before its response arrived, for example during a failover.
+                Release its token, and call again. `Session.lock` does this itself.
 
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000)
