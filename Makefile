@@ -56,7 +56,7 @@ long: toxiproxy programs ## the slow tests: partitions, most real clusters, brow
 
 # One at a time: with other tests beside them, the nodes would get too little of the processors.
 .PHONY: floods
-floods: $(READY) ## hostile clients beside a tenant with a short lease; CI runs them too
+floods: $(READY) ## hostile clients beside a tenant with a short lease, and a thousand watchers; CI runs them too
 	@$(BIN)/python -m pytest -m floods tests/integration $(ARGS)
 
 .PHONY: unit

@@ -300,7 +300,9 @@ class Traffic(Clients):
         super().__init__(cluster, clients)
 
     async def _client(self, number: int) -> None:
-        cluster, node, lock = self._cluster, NAMES[number % len(NAMES)], f"traffic-{number}"
+        cluster, node = self._cluster, NAMES[number % len(NAMES)]
+        # A new name, because a test that has failed leaves its locks held.
+        lock = f"traffic-{next(_numbers)}"
         session = await cluster.open_session(node)
         cycle = 0
         while not self._is_over:

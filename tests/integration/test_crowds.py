@@ -57,6 +57,7 @@ async def running(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
             yield cluster
 
 
+@pytest.mark.floods
 async def test_many_watchers(
     cluster: Cluster,
 ) -> None:
