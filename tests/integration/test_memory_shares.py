@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 
+from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, started
 
 MEMORY_MAX = 256 << 20
@@ -92,6 +95,37 @@ async def test_greedy_tenants_leave_memory_for_others(tmp_path: Path) -> None:
         assert peak_bytes(cluster) < MEMORY_MAX
         await cluster.succeeds("sessions", "revoke-all", "--principal", "sessions", "--force")
         assert "session" in await tenants["sessions"].call(*FLOODS["sessions"](0))
+
+
+async def test_a_share_holds_when_the_leader_is_killed(tmp_path: Path) -> None:
+    """The kill comes while a tenant fills its memory. The new leader refuses it, and serves others."""
+    async with (
+        started(tmp_path, access=True, memory_max=MEMORY_MAX) as cluster,
+        aiohttp.ClientSession() as http,
+    ):
+        await cluster.succeeds("roles", "set", "all", "admin jobs")
+        create = partial(cluster.succeeds, "tokens", "create", "--role", "all", "-o", "name")
+        greedy = Tenant(cluster, http, await create("greedy"))
+        other = Tenant(cluster, http, await create("other"))
+
+        async def has_seen(code: str, number: int) -> bool:
+            with contextlib.suppress(aiohttp.ClientError):  # The node was killed.
+                await greedy.call(*FLOODS["jobs"](0))
+            return greedy.seen[code] >= number
+
+        await until(partial(has_seen, "ok", 5), "the first jobs")
+        leader = await cluster.leader()
+        assert not greedy.seen["memory_share_exceeded"]
+        floods = [until(partial(has_seen, "memory_share_exceeded", 8), "refusals") for _ in NAMES]
+        await asyncio.gather(*floods, cluster.kill(leader))
+        await cluster.start(leader)
+        await cluster.until_ready()
+        await cluster.agree()
+        for _ in NAMES:
+            await other.call("POST /v1/tubes/mine/jobs", {"body": "x" * 60_000})
+        assert other.seen == {"ok": len(NAMES)}
+        assert "memory_full" not in greedy.seen
+        assert peak_bytes(cluster) < MEMORY_MAX
 
 
 def peak_bytes(cluster: Cluster) -> int:
