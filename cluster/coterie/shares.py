@@ -53,7 +53,7 @@ def group_of(owner: str) -> str:
 
 
 def share(used: int, free: int) -> int:
-    """Return how much an owner may have of a pool, given what it has now and what is free."""
+    """Return how much an owner may have of a pool, given its current use and the free amount."""
     return (used + free) // 2
 
 

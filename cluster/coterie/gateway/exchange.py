@@ -115,7 +115,7 @@ class Exchange(ABC):
             context.principals.is_on or b"authorization" in head.fields
         )
         self._started = context.clock()
-        # What it has taken from the pools of its owner.
+        # Its part of the pools of its owner.
         self._lane: Pool | None = None
         self._bytes: tuple[str, int] | None = None
         self._task: asyncio.Task[None] | None = None

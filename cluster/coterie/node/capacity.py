@@ -122,7 +122,7 @@ class Capacity:
             logger.warning("space available again: accepting new data")
 
     def _pool_of(self, report: Report, used: int) -> int:
-        """Return how large the pool can be before a node refuses data, given what it used at its report."""
+        """Return how large the pool can be before a node refuses data, given its use at the time of the report."""
         most = int(DATA_MEMORY_MAX * report.memory_max)
         free = most - int(report.memory * report.memory_max)
         # The process, its buffers and the log can grow faster than they are measured.

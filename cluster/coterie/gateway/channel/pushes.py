@@ -42,7 +42,7 @@ class Subscriber(Protocol):
 
 @dataclass(slots=True)
 class _Subscription:
-    """Who has renewed a session last, and the cluster time at which to check its deadline."""
+    """The channel and principal of a session's last renewal, and the cluster time to check its deadline."""
 
     channel: Subscriber
     principal: str

@@ -41,8 +41,8 @@ class Scheduled(Protocol):
 class TimeShare:
     """Runs steps in a limited part of each loop iteration, so that they delay neither the log nor the peers.
 
-    Principals get the same time, and so do all strangers together. A step cannot be interrupted, so after a slow one, its owner pauses for as
-    long as it took: like every pool, the time is at most half its own.
+    Principals get the same time, and so do all strangers together. A step cannot be interrupted, so
+    after a slow one, its owner pauses for the same time. It therefore gets at most half, as of every pool.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):

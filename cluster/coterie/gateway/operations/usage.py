@@ -1,4 +1,4 @@
-"""Who uses how much of each pool of a node; see `coterie.shares`."""
+"""The use of a node's pools by each owner; see `coterie.shares`."""
 
 from __future__ import annotations
 
