@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, started
@@ -72,6 +73,7 @@ class Tenant:
             await self.call(f"DELETE /v1/sessions/{session}")
 
 
+@pytest.mark.floods
 async def test_greedy_tenants_leave_memory_for_others(tmp_path: Path) -> None:
     """Three of them, one after the other. In the end, the operator frees the memory of the sessions."""
     async with (

@@ -103,3 +103,27 @@ def test_shares_shrink_with_the_free_memory_of_the_fullest_voter(make: Make) -> 
     nodes.elect()
     fill(nodes, "b", errors.MemoryFull, 0.7)
     assert nodes["c"].pools()["memory-bytes"].limit_of("ann") == 50 * MB
+
+
+@pytest.mark.parametrize("used", [0.8, 0.84])
+def test_a_principal_with_almost_nothing_is_served_while_others_fill_the_memory(
+    make: Make, used: float
+) -> None:
+    """The buffers of a flood count in no account, so the memory can be full before the pool is."""
+    nodes = make(access=True, memory_max=1_000 * MB)
+    nodes.elect()
+
+    def put(principal: str, size: int) -> None:
+        nodes["c"].submit(PutJob("t", b"x" * size), (ask := Ask("c")).take, principal=principal)
+        nodes.answer(ask)
+
+    for _ in range(3):
+        put("greedy", 500_000)
+    fill(nodes, "b", errors.MemoryFull, used)
+    for _ in range(3):
+        put("modest", 100_000)
+    with pytest.raises(errors.MemoryFull):
+        put("greedy", 1)
+    fill(nodes, "b", errors.MemoryFull, 0.86)
+    with pytest.raises(errors.MemoryFull):
+        put("modest", 1)

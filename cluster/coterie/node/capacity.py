@@ -12,6 +12,7 @@ from coterie.api.schema.base import DATA_MEMORY_MAX, Command
 from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded
 from coterie.machine.machine import Machine
 from coterie.replication.engine import Engine
+from coterie.shares import EVERYBODY, ROOT
 from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import Storage
 
@@ -22,6 +23,11 @@ PROCESS_BYTES = 64 << 20
 
 _BUFFER_BYTES = 48 << 20
 """Memory for large requests in progress, for events, and for the history of grants."""
+
+# The buffers of a flood count in no account, so they can fill the memory although the pool has room. A principal
+# that stores less than this can then still add data, up to a larger share of the memory limit.
+_LITTLE_BYTES = 512 << 10
+_LITTLE_MEMORY_MAX = 0.85
 
 
 class Report(NamedTuple):
@@ -72,15 +78,21 @@ class Capacity:
 
     def check(self, command: Command, principal: str, machine: Machine) -> None:
         """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
-        if self._fullest.share <= command.memory_max:
+        share, node, resource = self._fullest
+        accounts = machine.core.accounts
+        if share <= command.memory_max or (
+            share <= _LITTLE_MEMORY_MAX
+            and resource == "memory"
+            and principal not in {EVERYBODY, ROOT}
+            and accounts.of(principal).total < _LITTLE_BYTES
+        ):
             if (
                 principal
                 and command.adds
-                and (refusal := machine.core.accounts.refusal(principal, command, self.pool))
+                and (refusal := accounts.refusal(principal, command, self.pool))
             ):
                 raise MemoryShareExceeded(refusal.detail())
             return
-        share, node, resource = self._fullest
         hint = "delete jobs or other objects, or give it"
         if resource == "memory":
             raise MemoryFull(f"node {node} uses {share:.0%} of its memory_max; {hint} more memory")
@@ -127,7 +139,7 @@ class Capacity:
         free = most - int(report.memory * report.memory_max)
         # The process, its buffers and the log can grow faster than they are measured.
         planned = max(most - self._reserved_bytes, most // 4)
-        return max(min(planned, used + free), 1)
+        return min(planned, max(used + free, self._pool_used + 2 * _LITTLE_BYTES))
 
     def _uses(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Use]:
         for node, (memory, disk, _, _) in reports.items():
