@@ -29,7 +29,7 @@ def add(batcher: Batcher, origin: Origin, ack: int, one: ForwardedRequest) -> bo
 
 def sealed(batcher: Batcher, now_ms: int = 5, wall_ms: int = 9) -> tuple[LogEntry, int]:
     """Return the next entry as every node decodes it, and the number of its requests."""
-    payload, count = batcher.seal(now_ms, wall_ms)
+    payload, count, _ = batcher.seal(now_ms, wall_ms)
     return batch.decode(payload), count
 
 

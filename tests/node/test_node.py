@@ -1146,7 +1146,7 @@ def test_no_lease_ends_by_a_time_in_which_the_leader_stood_still(make: Make) -> 
 
 def test_a_deposed_leader_drops_its_queued_requests(make: Make) -> None:
     """Every node sends its unresolved requests to the next leader itself."""
-    nodes = make()
+    nodes = make(engine=EngineSettings(window=1))
     leader = nodes.elect("a")
     nodes.until(lambda: leader.machine.level == LEVEL)
     before = leader.counters.commands_sealed

@@ -1,4 +1,4 @@
-"""Collect requests for the next log entry while the previous one is synced and replicated.
+"""Collect requests for the next log entry while the previous ones are synced and replicated.
 
 The batcher does not decode commands. Its queues are bounded: a request that does not fit is refused
 immediately, and certainly does not happen.
@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict, deque
 from collections.abc import Sequence
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from coterie.api.contract import COMMANDS
 from coterie.api.schema import levels
@@ -45,6 +45,14 @@ _URGENT = frozenset(cbor.encode(kind.__struct_config__.tag) for kind in COMMANDS
 
 _Item: TypeAlias = tuple[Origin, ForwardedRequest, int]
 """A request with its origin and its size."""
+
+
+class Sealed(NamedTuple):
+    """An encoded entry, the number of its requests, and the sum of their `Command.work`."""
+
+    payload: bytes
+    requests: int
+    work: int
 
 
 class _Line:
@@ -195,20 +203,16 @@ class Batcher:
 
     def seal(
         self, now_ms: int, wall_ms: int, *, level: int = levels.LEVEL, memory_pool: int = 0
-    ) -> tuple[bytes, int]:
+    ) -> Sealed:
         """Create an entry from queued requests, up to its limits. A request that exceeds them is the only
-        one of its queue.
+        one of its queue. If the queues are empty, the entry contains only the time.
 
         Args:
             level, memory_pool: see `batch.encode`.
-
-        Returns:
-            the encoded batch and the number of its requests. If the queue is empty, the entry
-            contains only the time.
         """
         groups: dict[Origin, list[ForwardedRequest]] = {}
         group: list[ForwardedRequest] = []
-        count, last = 0, None
+        count, work, last = 0, 0, None
         if self._ordinary.count:
             self._ordinary_ms = now_ms
         has_large = self._large.count and now_ms >= self._pause_ends_ms
@@ -220,6 +224,7 @@ class Batcher:
                 if origin is not last:
                     group, last = groups.setdefault(origin, []), origin
                 group.append(request)
+                work += request.work
             count += len(taken)
         encoded = []
         for origin, group in groups.items():
@@ -228,7 +233,7 @@ class Batcher:
         payload = batch.encode(now_ms, wall_ms, encoded, level=level, memory_pool=memory_pool)
         if not len(self):
             self._acks.clear()
-        return payload, count
+        return Sealed(payload, count, work)
 
     def clear(self) -> None:
         """Remove all requests when this node is no longer the leader: their origins send them to

@@ -222,18 +222,20 @@ class Driver:
             return
         self.transport.flushes_itself = False
         try:
+            applied = self.node.counters.commands_applied
             if self.node.begin_round():
-                self._sync()
+                self._sync(has_responses=self.node.counters.commands_applied > applied)
             else:
                 self._end_round()
         except BaseException as error:  # noqa: BLE001  (whatever it is, this node is done)
             self._fail(error)
         self.transport.flushes_itself = True
 
-    def _sync(self) -> None:
+    def _sync(self, *, has_responses: bool) -> None:
         # These frames, such as forwarded requests, do not depend on the disk: the engine keeps the others.
         self.transport.flush()
-        is_busy = self.node.in_progress >= _BUSY_REQUESTS
+        # The event loop sends the responses, so they would wait for the sync of the next entry.
+        is_busy = has_responses or self.node.in_progress >= _BUSY_REQUESTS
         if self._disk_s > (_SLOW_DISK_IF_BUSY_S if is_busy else _SLOW_DISK_S):
             # Meanwhile, the event loop accepts requests for the next entry.
             self._syncing = self._loop.run_in_executor(self._thread, self.node.wait_for_disk)

@@ -158,6 +158,7 @@ class Node:
             engine=engine,
             replica=replica,
             batcher=self._proposer.batcher,
+            can_propose=self._proposer.can_propose,
             reads=self._reads,
             counters=counters,
             send=send_message,
@@ -519,7 +520,7 @@ class Node:
         if now >= self._store_at:
             self._store_at = now + _STORE_EVERY_S
             admission.store()
-        sync_s = self._transfers.sync_times.mean_s
+        sync_s = self._proposer.pace.sync_s = self._transfers.sync_times.mean_s
         frame = frames.encode(self.health.message(wall_ms=self._wall_ms(), sync_s=sync_s))
         for peer in self._peers.connected:
             self._send_frame(peer, frame)
@@ -529,9 +530,7 @@ class Node:
             return 0.0
         # The status may be a little late, so that it is sent together with a heartbeat.
         delay = max(min(self._tick_at, self._status_at + self.settings.sweep_every) - now, 0.0)
-        if not self._proposer.can_propose:
-            return delay
-        return 0.0 if self.requests.has_new else min(delay, self._proposer.due_in(now))
+        return min(delay, self._proposer.due_in(now, has_new=self.requests.has_new))
 
     # ---- changes that concern several parts
 

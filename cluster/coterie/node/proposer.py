@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 
 from coterie import errors
 from coterie.machine.kernel.entry import Origin
 from coterie.node import schedules
-from coterie.node.batcher import Batcher
+from coterie.node.batcher import Batcher, Sealed
 from coterie.node.capacity import Capacity
 from coterie.node.clock import WallClock
 from coterie.node.peers import Send
@@ -23,6 +24,52 @@ _SLOTS_PER_ROUND = 50
 _SLOTS_S_MAX = 0.02
 _SLOTS_AGAIN_S = 10.0
 _INTERNAL_MAX = 1_000
+
+# An entry follows an uncommitted one only after a gap. A fast network commits earlier, and so keeps its large
+# entries. A round waits for the disk, so entries that follow more closely would delay the commit of earlier ones.
+_GAP_S = 0.002
+_GAP_SYNCS = 3
+
+# No entry follows uncommitted ones with this much work. A backlog must stay in the batcher, where keepalives
+# and other principals can overtake it. Bytes count too, because links can be slow.
+_UNCOMMITTED_WORK_MAX = 2_000
+_BYTES_PER_WORK = 256
+
+
+class Pace:
+    """Decides whether the next entry may follow the uncommitted ones. Times are monotonic seconds.
+
+    Attributes:
+        sync_s: the average duration of a sync.
+    """
+
+    def __init__(self) -> None:
+        self.sync_s = 0.0
+        self._gap_ends_at = -math.inf
+        # Index and work of the entries that were uncommitted at the last call of `next_at`.
+        self._entries: deque[tuple[int, int]] = deque()
+        self._work = 0
+
+    def add(self, index: int, sealed: Sealed, now: float) -> None:
+        """Note a new entry."""
+        work = sealed.work + len(sealed.payload) // _BYTES_PER_WORK
+        self._entries.append((index, work))
+        self._work += work
+        self._gap_ends_at = now + max(_GAP_S, _GAP_SYNCS * self.sync_s)
+
+    def next_at(self, commit_index: int) -> float:
+        """Return when the next entry may follow; infinite if only after a commit."""
+        entries = self._entries
+        while entries and entries[0][0] <= commit_index:
+            self._work -= entries.popleft()[1]
+        if not entries:
+            return -math.inf
+        return self._gap_ends_at if self._work < _UNCOMMITTED_WORK_MAX else math.inf
+
+    def clear(self) -> None:
+        """Forget the entries, because another leader may replace them."""
+        self._entries.clear()
+        self._work = 0
 
 
 class Proposer:
@@ -46,6 +93,7 @@ class Proposer:
         self.batcher = Batcher(
             requests_max=settings.queue_requests_max, bytes_max=settings.queue_bytes_max
         )
+        self.pace = Pace()
         self._settings = settings
         self._engine = engine
         self._replica = replica
@@ -66,6 +114,7 @@ class Proposer:
         """Stop cluster time and drop the queued requests; their nodes send them to the next leader."""
         self._cluster_clock.follow()
         self.batcher.clear()
+        self.pace.clear()
 
     def begin_round(self, now: float) -> None:
         """Set the time for the entries of this round. A pause within it is noticed in the next one."""
@@ -89,39 +138,48 @@ class Proposer:
         if self._cluster_clock.leads:
             self.batcher.applied(self._replica.machine.now_ms, self._cluster_clock.now_ms(now))
 
-    @property
     def can_propose(self) -> bool:
-        """Whether the engine would accept an entry of this node."""
-        return self._cluster_clock.leads and self._engine.can_take_entry
+        """Return whether an entry could be appended, as of the last round."""
+        return self._next_at() <= self._round_at
 
     def has_payload(self) -> bool:
-        """Return whether an entry is due, and the engine would accept it."""
-        return self.can_propose and self._is_due()
+        """Return whether an entry is due, and can be appended."""
+        return self.can_propose() and self._is_due()
 
     def next_payload(self) -> bytes | None:
         """Return the next entry: the queued requests, or only the time if a deadline is due."""
-        if not self._cluster_clock.leads or not self._is_due():
+        if not self.has_payload():
             return None
         self._sealed_at = self._round_at
-        payload, count = self.batcher.seal(
+        sealed = self.batcher.seal(
             self._cluster_clock.now_ms(self._round_at),
             self._wall_clock.now_ms(),
             level=self._replica.machine.level,
             memory_pool=self._capacity.pool if self._settings.access else 0,
         )
+        self.pace.add(self._engine.last_index + 1, sealed, self._round_at)
         self._counters.entries_sealed += 1
-        self._counters.commands_sealed += count
-        return payload
+        self._counters.commands_sealed += sealed.requests
+        return sealed.payload
 
     def on_outcome(self, payload: bytes, outcome: ProposalResult) -> None:
         """Do nothing: every node repeats its requests without an outcome under the same ids."""
 
-    def due_in(self, now: float) -> float:
-        """Return the seconds until the next entry is due; infinite if none is. Requires `can_propose`."""
+    def due_in(self, now: float, *, has_new: bool) -> float:
+        """Return the seconds until the next round of a leader; infinite if only a message can make it necessary.
+
+        Args:
+            has_new: requests of this node are not in the batcher yet.
+        """
+        if (next_at := self._next_at()) > self._round_at:
+            # Also without requests, so that those which arrive meanwhile need not cause a round.
+            return max(next_at - now, 0.0)
         machine, now_ms = self._replica.machine, self._cluster_clock.now_ms(now)
         delay = (self.batcher.due_ms - now_ms) / 1000
-        if delay <= 0:
+        if delay <= 0 or has_new:
             return 0.0
+        if self._engine.last_index > self._engine.commit_index:
+            return delay
         timer = math.inf
         if (deadline_ms := machine.next_deadline_ms()) is not None:
             time_entry_in = self._sealed_at + self._settings.time_every - now
@@ -129,6 +187,11 @@ class Proposer:
         if (slot_ms := machine.next_wall_ms()) is not None:
             timer = min(timer, (slot_ms - self._wall_clock.now_ms()) / 1000)
         return min(delay, max(timer, 0.001))
+
+    def _next_at(self) -> float:
+        if self._cluster_clock.leads and self._engine.can_take_entry:
+            return self.pace.next_at(self._engine.commit_index)
+        return math.inf
 
     def _is_due(self) -> bool:
         """Return whether there is content for an entry, even if it is only the time."""

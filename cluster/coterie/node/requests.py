@@ -51,6 +51,7 @@ class Requests:
 
     Args:
         batcher: receives the requests while this node is the leader.
+        can_propose: returns whether this node is the leader, and could append them now.
         wake: called if a round should follow soon.
     """
 
@@ -61,6 +62,7 @@ class Requests:
         engine: Engine,
         replica: Replica,
         batcher: Batcher,
+        can_propose: Callable[[], bool],
         reads: Reads,
         counters: Counters,
         send: Send,
@@ -73,6 +75,7 @@ class Requests:
         self._engine = engine
         self._replica = replica
         self._batcher = batcher
+        self._can_propose = can_propose
         self._reads = reads
         self._counters = counters
         self._send = send
@@ -141,9 +144,9 @@ class Requests:
         pending.add(
             PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool)
         )
-        if not self._new and (self._engine.can_take_entry or not self._engine.is_leader):
+        if not self._new and (self._can_propose() or not self._engine.is_leader):
             self._wake()
-        # Otherwise it is sent with the earlier ones, or in the round that completes the entry in progress.
+        # Otherwise it is sent with the earlier ones, or in the round in which the next entry may follow.
         self._new.append(seq)
         self._counters.commands_taken += 1
         return seq

@@ -47,8 +47,8 @@ class EngineSettings:
 
     `election_min`, `election_max`: range of the random election timeout. `heartbeat`: maximum time
     between two appends of a leader. `check_quorum`: a leader without responses from a majority for
-    this time steps down. `window`: number of uncommitted entries that a leader allows; 1 gives
-    group commit. `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
+    this time steps down. `window`: number of uncommitted entries that a leader allows; `node/proposer.py`
+    has further limits. `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
     for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
     waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
     """
@@ -58,7 +58,7 @@ class EngineSettings:
     heartbeat: float = 0.1
     check_quorum: float = 0.9
     listen_first: float = 1.0
-    window: int = 1
+    window: int = 256
     payload_bytes_max: int = 2 << 20
     append_bytes_max: int = 4 << 20
     append_window_bytes: int = 16 << 20

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coterie.replication.base import REGULAR, EngineBase
+from coterie.replication.base import EngineBase
 from coterie.wire.frames import Append, AppendResponse, Position, RaftMessage
 
 
@@ -12,17 +12,8 @@ def position_at(engine: EngineBase, index: int) -> Position:
 
 
 def last_committed(engine: EngineBase) -> tuple[int, int]:
-    """Return term and index of the last entry that this node knows to be committed, also after a restart.
-
-    The commit index is not stored. But a leader appends commands only within its window, so they prove
-    that the entries before it are committed.
-    """
-    index = engine.last_index
-    while (
-        index > engine.commit_index and (entry := engine.entry(index)) and entry[1][:1] != REGULAR
-    ):
-        index -= 1
-    index = max(index - engine.settings.window, engine.commit_index)
+    """Return term and index of the last entry that this node knows to be committed, also after a restart."""
+    index = max(engine.journal.floor, engine.commit_index)
     return engine.term_at(index) or 0, index
 
 

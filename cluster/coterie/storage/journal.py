@@ -195,6 +195,7 @@ class Journal(list["Entry"]):
             return False
         if self._file is None:
             raise DiskFailed("journal: closed")
+        self._record_floor()
         # Set first and reset last, so that any interruption leaves the journal unusable.
         self._failed = True
         self._file.append(b"".join(self._buffer))
@@ -360,8 +361,8 @@ class Journal(list["Entry"]):
         self._emit(_INDEX.pack(_KIND_FIRST_KEPT, self._first_kept))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Set the commit index in memory, to protect committed entries. It is recorded once a
-        second as the floor.
+        """Set the commit index in memory, to protect committed entries. Each write records it
+        as the floor.
         """
         self._commit = max(self._commit, raftCommitIndex)
 
@@ -395,14 +396,8 @@ class Journal(list["Entry"]):
         return self._vote
 
     def onOneSecondTimer(self) -> None:
-        """Record the commit index as the floor if it has increased. A log that ends before its
-        floor has lost entries.
-        """
-        last = self[-1][1] if self else 0
-        floor = min(self._commit, last)
-        if floor > self._floor:
-            self._floor = floor
-            self._emit(_INDEX.pack(_KIND_FLOOR, floor))
+        """Record the floor, because no other write may follow."""
+        self._record_floor()
 
     def close(self) -> None:
         """Close without a sync: all data that matters is already durable."""
@@ -411,6 +406,13 @@ class Journal(list["Entry"]):
             self._file = None
 
     # ---- writing ----------------------------------------------------------------------------
+
+    def _record_floor(self) -> None:
+        """Record the commit index if it has increased. A log that ends before its floor has lost entries."""
+        floor = min(self._commit, self[-1][1]) if self else 0
+        if floor > self._floor:
+            self._floor = floor
+            self._emit(_INDEX.pack(_KIND_FLOOR, floor))
 
     def _emit(self, payload: bytes) -> None:
         """Buffer a record."""

@@ -10,6 +10,7 @@ import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from coterie.replication.engine import EngineSettings
 from jepsen.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
 
 HANDLES = "handles"
@@ -111,7 +112,7 @@ class Plan:
     think_us: int = 120 * MS
     read_share: float = 0.25
     key_share: float = 0.85
-    window: int = 1
+    window: int = EngineSettings().window
     threaded: bool = False
     lull_us: int = 0
     queue: int = 50_000
@@ -293,7 +294,6 @@ PROFILES: Mapping[str, Profile] = {
         faults={},
         stop_share=0.0,
         kill_only=True,
-        window=1,
         laws=("followers apply at once", "a leader is there"),
     ),
     "returning": Profile(
@@ -344,7 +344,7 @@ def make_plan(
     clients = rng.choice((2, 3, 4, 6))
     think_us = rng.choice((40 * MS, 100 * MS, 250 * MS))
     drift = rng.choice((0.0, 0.02, 0.1))
-    window = rng.choice((1, 1, 1, 8))
+    window = rng.choice((1, 8, EngineSettings().window, EngineSettings().window))
     threaded = rng.random() < 0.4
     key_share = rng.choice((0.9, 0.9, 0.3))
     append_bytes_max = rng.choice((4 << 20, 4 << 20, 16 << 10))
