@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from coterie import errors
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.jobs import KeepTubes, KickTube, PurgeTube, PutJob, ReserveJobs
 from coterie.api.schema.base import Command
-from coterie.api.sessions import KeepAlive
+from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
 from coterie.api.tasks import LeavePool, NewTask, PutTasks, Work
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
@@ -86,3 +87,39 @@ def test_waits_for_many_objects_time_out_in_steps(level: int, waiting: list[int]
     for step, number in enumerate(waiting):
         drive.ask(now_ms=100 + step * limits.QUEUES_LEFT_EVERY_MS[2])
         assert drive.machine.core.parked == number
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_keepalives_of_one_round_are_combined(make: Make, node: str) -> None:
+    """Each client gets the outcome of a single keepalive, also if it is refused."""
+    nodes = make()
+    leader = nodes.elect("a")
+    sessions = [nodes.session(node, nonce=f"s{number}") for number in range(5)]
+    nodes.answer(nodes.submit(node, CloseSession(sessions[1])))
+    nodes.submit(node, RevokeSession(sessions[2]))
+    nodes.run(0.1)
+    sessions += ["unknown", *sessions[3:] * 120]
+    alone = {one: nodes.answer(nodes.submit(node, KeepAlive(one))) for one in set(sessions)}
+    assert len(set(map(type, alone.values()))) >= 3
+    before = leader.counters.commands_sealed
+    asks = [nodes.submit(node, KeepAlive(one)) for one in sessions]
+    for session, ask in zip(sessions, asks, strict=True):
+        assert type(nodes.answer(ask)) is type(alone[session])
+        assert getattr(ask.outcome, "session", None) == session
+    assert leader.counters.commands_sealed - before == 1 + 3 + 3
+    # An invalid id does not spoil the keepalives beside it.
+    asks = [nodes.submit(node, KeepAlive(one)) for one in (sessions[0], "", sessions[3])]
+    assert nodes.answer(asks[2]) == alone[sessions[3]]
+
+
+def test_keepalives_that_wait_for_a_round_are_limited_and_answered(make: Make) -> None:
+    """A stalled disk stops the rounds, but not the clients."""
+    nodes = make(pending_max=3)
+    nodes.elect("a")
+    keepalive, asks = KeepAlive(nodes.session("b")), []
+    with pytest.raises(errors.Overloaded):  # noqa: PT012
+        for _ in range(1_000):
+            asks.append(nodes.submit("b", keepalive))
+    assert len(asks) == 301
+    nodes["b"].close()
+    assert all(ask.error for ask in asks)

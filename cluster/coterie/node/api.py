@@ -63,6 +63,8 @@ class NodeApi(Protocol):
     ) -> int:
         """Submit a command; return a handle for `abandon`.
 
+        A keepalive may be combined with others. Its handle is then 0, and it cannot be abandoned.
+
         Args:
             timeout_ms: time limit until the command is applied; a wait that the command requests is
                 added.

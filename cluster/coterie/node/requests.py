@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TypeAlias
 
 from coterie import errors
 from coterie.api.schema.base import (
@@ -18,6 +20,7 @@ from coterie.api.schema.base import (
     Void,
     Withdrawn,
 )
+from coterie.api.sessions import KeepAlive, KeepAliveMany, SessionRenewed, SessionsRenewed
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.undo import undo
@@ -44,6 +47,68 @@ from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
 
 _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
+_RENEWALS_MAX = 100
+
+_Options: TypeAlias = tuple[int, bool, str]
+"""`timeout_ms`, `waits_for_leader` and `principal` of a request."""
+
+_Renewal: TypeAlias = tuple[KeepAlive, OnReply]
+
+
+class Renewals:
+    """Combines the keepalives that wait for the same round into one command, which costs a fraction of theirs.
+
+    The command is created after they have arrived, so no session is renewed earlier than its client asked.
+
+    Args:
+        accept: accepts a command with its callback and options, or raises.
+    """
+
+    def __init__(self, accept: Callable[[Command, OnReply, int, bool, str], object]) -> None:
+        self._accept = accept
+        self._waiting: dict[_Options, list[_Renewal]] = {}
+
+    def add(self, command: KeepAlive, on_reply: OnReply, options: _Options) -> None:
+        """Keep a keepalive until `submit`, or until there are enough for a command."""
+        renewals = self._waiting.setdefault(options, [])
+        if len(renewals) >= _RENEWALS_MAX:
+            # A refusal goes to the caller, so that the limits of the node apply to these lists too.
+            combined, on_combined = self._combined(renewals, options)
+            self._accept(combined, on_combined, *options)
+            renewals = self._waiting[options] = []
+        renewals.append((command, on_reply))
+
+    def submit(self) -> None:
+        """Submit all keepalives."""
+        waiting, self._waiting = self._waiting, {}
+        for options, renewals in waiting.items():
+            self._submit(*self._combined(renewals, options), options)
+
+    def _combined(self, renewals: list[_Renewal], options: _Options) -> tuple[Command, OnReply]:
+        if len(renewals) == 1:
+            return renewals[0]
+        sessions = tuple([command.session for command, _ in renewals])
+        return KeepAliveMany(sessions), partial(self._on_reply, renewals, options)
+
+    def _submit(self, command: Command, on_reply: OnReply, options: _Options) -> None:
+        try:
+            self._accept(command, on_reply, *options)
+        except errors.CoterieError as error:
+            on_reply(RequestFailed(error))
+
+    def _on_reply(self, renewals: list[_Renewal], options: _Options, reply: Reply) -> None:
+        if not isinstance(reply, RequestAnswered):
+            for _, on_reply in renewals:
+                on_reply(reply)
+            return
+        rows = reply.outcome.renewed if type(reply.outcome) is SessionsRenewed else ()
+        renewed = {row[0]: row for row in rows}
+        for command, on_reply in renewals:
+            if row := renewed.get(command.session):
+                on_reply(RequestAnswered(SessionRenewed(*row), reply.index))
+            else:
+                # Only a single keepalive has a refusal with the reason.
+                self._submit(command, on_reply, options)
 
 
 class Requests:
@@ -83,6 +148,7 @@ class Requests:
         self._wake = wake
         # Numbers of the requests that the next round sends.
         self._new: list[int] = []
+        self._renewals = Renewals(self._accept)
         self._is_checking_loss = False
         # Parked requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: dict[int, PendingRequest] = {}
@@ -102,6 +168,23 @@ class Requests:
         principal: str,
     ) -> int:
         """Accept a command, and return its number; see `NodeApi.submit`."""
+        if type(command) is KeepAlive and self._new and command.session.isascii():
+            self._renewals.add(command, on_reply, (timeout_ms, waits_for_leader, principal))
+            return 0
+        return self._accept(
+            command, on_reply, timeout_ms, waits_for_leader, principal, key, fingerprint
+        )
+
+    def _accept(
+        self,
+        command: Command,
+        on_reply: OnReply,
+        timeout_ms: int,
+        waits_for_leader: bool,
+        principal: str,
+        key: str | None = None,
+        fingerprint: bytes | None = None,
+    ) -> int:
         pending = self.pending
         if pending.is_full:
             raise errors.Overloaded(
@@ -196,12 +279,14 @@ class Requests:
 
     def fail_clients(self, error: errors.CoterieError) -> None:
         """Reply with an error to all requests whose client still waits."""
+        self._renewals.submit()
         for seq, request in self.pending.items():
             if not request.is_abandoned:
                 self._fail(seq, error)
 
     def close(self) -> None:
         """Reply to all requests, because the node stops."""
+        self._renewals.submit()
         error = errors.ShuttingDown(
             "this node stopped before it received the outcome", definite=False
         )
@@ -217,6 +302,7 @@ class Requests:
 
     def send_new(self, now: float) -> None:
         """Send the requests that were accepted since the last round."""
+        self._renewals.submit()
         leader = self._engine.leader
         if leader is None:
             # They are sent with all unresolved requests when there is a leader.
@@ -227,6 +313,7 @@ class Requests:
 
     def send_unresolved(self, now: float) -> None:
         """Send all requests that are not parked, to a new leader or on a new connection."""
+        self._renewals.submit()
         self._new.clear()
         self.pending.mark_all_unsent()
         self._forward([request for _, request in self.pending.unparked()], now)

@@ -24,7 +24,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.errors import ShuttingDown
 from coterie.machine.kernel.entry import RequestId
 from coterie.net import websocket
-from coterie.node.pending import OnReply, Reply, RequestAnswered
+from coterie.node.pending import OnReply, Reply
 from coterie.testing.server import QuickGateway
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.world import Clock, Host, World
@@ -196,14 +196,15 @@ class _CheckedNode:
     def submit(self, command: Command, on_reply: OnReply, **options: Any) -> int:
         def replied(reply: Reply) -> None:
             # The timeline gets the entry at the end of this round.
-            self._server.call_soon(self._check, request, reply)
+            self._server.call_soon(self._check, request, reply, committed, asked_us)
             on_reply(reply)
 
         if self._server.is_ending:
             raise ShuttingDown("the process has ended")
+        committed, asked_us = self._world.timeline.machine.index, self._world.now_us
         seq: int = self._node.submit(command, replied, **options)
         request = RequestId(self._host.name, self._node.replica.origin.boot, seq)
-        self._world.timeline.submitted(request, self._world.now_us)
+        self._world.timeline.submitted(request, asked_us)
         # A node that dies gives up its requests without a call.
         self._world.timeline.given_up(request)
         return seq
@@ -212,15 +213,9 @@ class _CheckedNode:
         if not self._server.is_ending:
             self._node.abandon(seq, **options)
 
-    def _check(self, request: RequestId, reply: Reply) -> None:
-        if self._server.is_ending:
-            return
-        if isinstance(reply, RequestAnswered):
-            assert reply.outcome is not None
-            self._world.timeline.acknowledge(request, reply.outcome, reply.index)
-            self._world.count("acknowledged")
-        elif reply.error.definite:
-            self._world.timeline.refused(request, reply.error)
+    def _check(self, request: RequestId, reply: Reply, committed: int, asked_us: int) -> None:
+        if not self._server.is_ending:
+            self._world.check_reply(request, reply, committed, asked_us)
 
 
 class Servers:

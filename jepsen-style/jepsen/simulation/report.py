@@ -116,7 +116,8 @@ class Summary:
         return (
             f"{self.seeds} seeds, {self.virtual_us / 3.6e9:.2f} virtual hours, "
             f"{len(self.failures)} with a violation\n"
-            f"  {count['acknowledged']} commands acknowledged, {count['reads']} reads, "
+            f"  {count['acknowledged']} commands acknowledged "
+            f"({count['combined keepalives']} combined keepalives), {count['reads']} reads, "
             f"{count['expired']} sessions expired, {count['entries']} entries committed\n"
             f"  {count['crashes']} crashes, {count['elections']} elections, "
             f"{count['hand-overs']} hand-overs of {count['hand-overs asked']} asked, "

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
@@ -209,6 +209,23 @@ class Timeline:
         self.acknowledged = max(self.acknowledged, index)
         for checker in self.checkers:
             checker.acknowledged(request, outcome)
+
+    def acknowledge_combined(self, outcome: Outcome, positions: range, asked_us: int) -> None:
+        """Check the outcome of a keepalive that its node has combined with others, so that it has no id.
+
+        Args:
+            positions: after the last commit before it was sent, up to that of the reply.
+        """
+        row = astuple(outcome) if isinstance(outcome, SessionRenewed) else None
+        for known, index in reversed(self._answers.values()):
+            is_among = isinstance(known, SessionsRenewed) and row in known.renewed
+            if index in positions and (is_among or known == outcome):
+                self.acknowledged = max(self.acknowledged, index)
+                if row is not None and (lease := self._leases.get(row[0])) is not None:
+                    lease.asked_us = max(lease.asked_us, asked_us)
+                return
+        detail = f"a keepalive received {outcome}, but no entry in {positions} has this outcome"
+        self._complain("acknowledged means committed", detail)
 
     def refused(self, request: RequestId, error: CoterieError) -> None:
         """Note a refusal by a node: the request must never be executed."""
@@ -459,9 +476,9 @@ class Timeline:
         *,
         opened_ttl_ms: int | None = None,
     ) -> None:
-        asked_us = self._asked[request]
         lease = self._leases.get(session)
         if opened_ttl_ms is not None:
+            asked_us = self._asked[request]
             if lease is not None:
                 self._complain("sessions", f"{session} opened twice, at {index}")
             self._leases[session] = Lease(
@@ -471,7 +488,8 @@ class Timeline:
             self._complain("sessions", f"{session} renewed at {index} after its end")
         else:
             lease.deadline_ms = now_ms + lease.ttl_ms
-            lease.asked_us = asked_us
+            # For combined keepalives, the time is known when a client gets its reply.
+            lease.asked_us = self._asked.get(request, lease.asked_us)
             lease.served = self._served()
 
     def _check_clock(self, index: int, now_ms: int, sealed_us: int) -> None:

@@ -69,7 +69,7 @@ class Call:
         what: a command, or "read".
         on_done: called with a reply (Answered, Failed), or None if the connection broke.
         request: its id in the log, after it was submitted.
-        floor: for a read: highest log position that was acknowledged before it began.
+        floor: for a read: highest log position that was acknowledged before it began; for a command, committed.
     """
 
     what: Command | str
@@ -623,6 +623,7 @@ class Host:
         except CoterieError as error:
             on_reply(RequestFailed(error))
             return
+        call.floor = self.world.timeline.machine.index
         call.request = RequestId(self.name, subject.replica.origin.boot, seq)
         self.world.timeline.submitted(call.request, call.began_us)
 
@@ -636,12 +637,8 @@ class Host:
             if isinstance(reply, RequestAnswered):
                 world.timeline.read_served(self.name, call.floor, position)
                 world.count("reads")
-        elif isinstance(reply, RequestAnswered):
-            assert call.request is not None and reply.outcome is not None
-            world.timeline.acknowledge(call.request, reply.outcome, reply.index)
-            world.count("acknowledged")
-        elif reply.error.definite and call.request is not None:
-            world.timeline.refused(call.request, reply.error)
+        elif call.request is not None:
+            world.check_reply(call.request, reply, call.floor, call.began_us)
         delay_us = 50 + int(2 * MS * self.rng.random())
         world.after(self._cost_us + delay_us, call.on_done, reply, lane=self.lane)
 
@@ -790,6 +787,30 @@ class World:
     def count(self, what: str, number: int = 1) -> None:
         """Add to the summary."""
         self.counts[what] = self.counts.get(what, 0) + number
+
+    def check_reply(
+        self,
+        request: RequestId,
+        reply: RequestAnswered | RequestFailed,
+        committed: int,
+        asked_us: int,
+    ) -> None:
+        """Compare the reply to a command with the log. A combined keepalive has the number 0.
+
+        Args:
+            committed: the last committed position when the command was submitted.
+        """
+        if isinstance(reply, RequestAnswered):
+            assert reply.outcome is not None
+            self.count("acknowledged")
+            if request.seq:
+                self.timeline.acknowledge(request, reply.outcome, reply.index)
+            else:
+                self.count("combined keepalives")
+                positions = range(committed + 1, reply.index + 1)
+                self.timeline.acknowledge_combined(reply.outcome, positions, asked_us)
+        elif reply.error.definite and request.seq:
+            self.timeline.refused(request, reply.error)
 
     def complain(self, invariant: str, detail: str) -> None:
         """Report a violation from inside a call of the node, which may catch exceptions."""
