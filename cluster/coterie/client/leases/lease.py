@@ -97,9 +97,11 @@ class Lease:
 
     def state(self, now_ms: int) -> LeaseState:
         """Return the state at this time, whether or not `changed_state` was called in time."""
-        if self._reported == "lost" or self.lost_reason is not None or now_ms >= self.lost_at_ms:
+        if self._reported == "lost" or self.lost_reason is not None:
             return "lost"
-        return "grace" if now_ms >= self.grace_at_ms else "held"
+        if now_ms < self.grace_at_ms:
+            return "held"
+        return "grace" if now_ms < self.lost_at_ms else "lost"
 
     def changed_state(self, now_ms: int) -> LeaseState | None:
         """Return the state if it has changed since the last call.

@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -23,6 +22,7 @@ FINAL = "~"
 # Requests name sessions and grants in these members, or after these parts of their path.
 _BOUND_MEMBERS = ("session", "sessions", "token", "commands")
 _BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
+_PLAIN = re.compile(r"[A-Za-z0-9_.~/-]*")
 
 R = TypeVar("R", bound="Result")
 
@@ -167,6 +167,7 @@ class Operation(Generic[R]):
     ) -> None:
         self.call = call
         self.method, self.path = call.split(" ")
+        self._template = re.sub(r"{\w+}", "{}", self.path)
         self.result = result
         self.kind = kind
 
@@ -186,7 +187,7 @@ class Operation(Generic[R]):
         has_body = self.method in {"POST", "PUT"}
         return ApiRequest(
             self.method,
-            _path(self.path, names) if has_body else self.target(*names, **values),
+            self._path(names) if has_body else self.target(*names, **values),
             values if has_body and values else None,
             key=new_key() if self.kind == "write" else None,
             wait_ms=fields.get("wait_ms") or 0,
@@ -202,12 +203,16 @@ class Operation(Generic[R]):
             if value is not None
         }
         text = urlencode(values, doseq=True)
-        return _path(self.path, names) + (text and f"?{text}")
+        return self._path(names) + (text and f"?{text}")
+
+    def _path(self, names: tuple[str | int, ...]) -> str:
+        return self._template.format(*map(_quoted, names))
 
 
-@lru_cache(maxsize=1024)
-def _path(template: str, names: tuple[str | int, ...]) -> str:
-    return re.sub(r"{\w+}", "{}", template).format(*(quote(str(name), safe="") for name in names))
+def _quoted(name: str | int) -> str:
+    text = str(name)
+    # `quote` looks at each character in Python if one of them needs it, as in orders/123.
+    return text.replace("/", "%2F") if _PLAIN.fullmatch(text) else quote(text, safe="")
 
 
 def new_key() -> str:
