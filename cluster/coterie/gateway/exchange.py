@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -36,7 +36,6 @@ from coterie.gateway.operations.route import (
     ReadContext,
     Route,
     Stream,
-    Target,
     Write,
 )
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
@@ -60,7 +59,7 @@ class Exchange(ABC):
 
     Args:
         is_cbor: the response is in CBOR.
-        target: the path and query of the head, if the caller has parsed them.
+        names: those in the path, if the caller has parsed them.
 
     Attributes:
         is_abandoned: the client does not wait for the response any more.
@@ -78,6 +77,7 @@ class Exchange(ABC):
         "_is_guarded",
         "_lane",
         "_may_have_effect",
+        "_names",
         "_needs",
         "_principal",
         "_read_request",
@@ -85,7 +85,6 @@ class Exchange(ABC):
         "_route",
         "_stale_ms",
         "_started",
-        "_target",
         "_task",
         "connection",
         "is_abandoned",
@@ -100,7 +99,7 @@ class Exchange(ABC):
         route: Route,
         head: RequestHead,
         is_cbor: bool,
-        target: Target | None = None,
+        names: Mapping[str, str] | None,
     ):
         self.connection = connection
         self.owner = connection.owner
@@ -108,7 +107,7 @@ class Exchange(ABC):
         self._context = context
         self._route = route
         self._head = head
-        self._target = target
+        self._names = names
         self._is_cbor = is_cbor
         # There is an access token, or should be one.
         self._is_guarded = not route.is_open and (
@@ -188,7 +187,8 @@ class Exchange(ABC):
 
     def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
         route, head, context = self._route, self._head, self._context
-        names, query = self._target or route.read_target(head.path, head.query)
+        names = self._names or route.path_reader.read(head.path)
+        query = route.query_reader.read("" if route.ignores_query else head.query)
         authorization = head.field(b"authorization") if head.fields else None
         if self._is_guarded:
             access = context.node.machine.access
@@ -268,11 +268,11 @@ class Exchange(ABC):
         """
         if not request.query["consistency"]:
             return None
-        status = self._context.node.status()
-        if status.stale_ms is None:
-            why = status.why_not_ready or "it has just started"
+        node = self._context.node
+        if (stale_ms := node.stale_ms()) is None:
+            why = node.status().why_not_ready or "it has just started"
             raise NoLeader(f"this node has no state to read: {why}", definite=True)
-        return status.stale_ms
+        return stale_ms
 
     def _when_current(self, on_ready: OnReply) -> None:
         """Call back when the local state reflects every write that was acknowledged until now."""
@@ -554,7 +554,7 @@ class Exchange(ABC):
                 async with asyncio.timeout(context.heartbeat_s):
                     await watcher.woken.wait()
             except TimeoutError:
-                stale_ms = context.node.status().stale_ms
+                stale_ms = context.node.stale_ms()
                 if not is_stale and (stale_ms is None or stale_ms >= NO_LEADER_MS):
                     return NO_LEADER
                 return watcher.heartbeat()

@@ -66,7 +66,7 @@ class HttpHandler:
             if head.path == channel.PATH:
                 return await self._channels.serve(request, head, connection)
             context.check_sender(head)
-            route = context.find_route(head.method, head.path)
+            route, names = context.find_route(head.method, head.path)
         except Problem as problem:
             if b"expect" not in head.fields and not is_stranger(connection.owner):
                 await connection.read_body(request, BODY_BYTES_MAX)  # To keep the connection open.
@@ -75,12 +75,12 @@ class HttpHandler:
         if isinstance(refused, NotYetKnown) and not route.is_open:
             refused = await self._catch_up(connection.owner) or self._identify(head, connection)
         if refused is not None and not route.is_open:
-            exchange = HttpExchange(context, connection, route, head, is_cbor, request)
+            exchange = HttpExchange(context, connection, route, head, is_cbor, names, request)
             exchange.refuse(refused)
             return await exchange.response
         body = await connection.read_body(request, route.body_bytes_max)
         kind = TracedExchange if b"coterie-trace" in head.fields else HttpExchange
-        exchange = kind(context, connection, route, head, is_cbor, request)
+        exchange = kind(context, connection, route, head, is_cbor, names, request)
         start = partial(exchange.start, body, content_type, head.field(b"idempotency-key"))
         if connection.owner and (size := connection.head_bytes + len(body)) > LARGE_BYTES:
             if exchange.count_bytes(size):
@@ -131,7 +131,7 @@ class HttpHandler:
     def is_health_check(self, head: RequestHead) -> bool:
         """Return whether a request is served in any case."""
         try:
-            return self._context.find_route(head.method, head.path).lane is Lane.FREE
+            return self._context.find_route(head.method, head.path)[0].lane is Lane.FREE
         except Problem:
             return False
 
@@ -152,9 +152,10 @@ class HttpExchange(Exchange):
         route: Route,
         head: RequestHead,
         is_cbor: bool,
+        names: Mapping[str, str] | None,
         request: web.BaseRequest,
     ):
-        super().__init__(context, connection, route, head, is_cbor)
+        super().__init__(context, connection, route, head, is_cbor, names)
         self._request = request
         self.response: asyncio.Future[web.StreamResponse] = context.loop.create_future()
         connection.on_lost = self.abandon

@@ -108,6 +108,9 @@ class NodeApi(Protocol):
     def now_ms(self) -> int:
         """Return the estimated current cluster time."""
 
+    def stale_ms(self) -> int | None:
+        """Return the maximum age of the local state; None if it is unknown."""
+
     def status(self) -> ClusterStatus:
         """Return the state of the cluster as known to this node."""
 

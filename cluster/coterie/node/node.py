@@ -309,6 +309,9 @@ class Node:
     def now_ms(self) -> int:
         return max(self.machine.now_ms, self.replica.cluster_clock.guess_ms(self._clock()))
 
+    def stale_ms(self) -> int | None:
+        return self.health.stale_ms()
+
     def status(self) -> ClusterStatus:
         return self.health.status()
 

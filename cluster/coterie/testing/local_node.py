@@ -257,6 +257,9 @@ class LocalNode:
     def parked(self) -> int:
         return len(self._waiting) - self.in_progress
 
+    def stale_ms(self) -> int | None:
+        return 0 if self.leader is not None else 1234
+
     def status(self) -> ClusterStatus:
         why = None if self.leader is not None else "no leader"
         here = NodeStatus(
@@ -285,7 +288,7 @@ class LocalNode:
             role=here.state,
             ready=why is None,
             why_not_ready=why,
-            stale_ms=0 if self.leader is not None else 1234,
+            stale_ms=self.stale_ms(),
             nodes=(here,),
             cluster_id=self.cluster_id,
             level=self.machine.level,

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
+import re
+
 import pytest
 
 from coterie.gateway.operations.router import Router
+from coterie.gateway.server import NATIVE_ROUTES
 
 ROUTER = Router(
     [
@@ -38,3 +42,19 @@ ROUTER = Router(
 def test_find_the_methods_of_a_path(path: str, methods: dict[str, str]) -> None:
     """Fixed segments take precedence over names, and `%61` is `a`."""
     assert ROUTER.find(path) == methods
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["a", "a%2Fb", "a%2fb", "%252F", "%", "", "ä", "%61cquire", "acquire", "keepalive", "a/b"],
+)
+def test_a_plain_path_has_the_same_route_and_name_as_any_other(name: str) -> None:
+    router = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
+    paths = {re.sub(r"\{\w+\}", lambda _: name, route.path) for route in NATIVE_ROUTES}
+    plain = 0
+    for method, path in itertools.product(("GET", "POST", "PUT", "DELETE", "HEAD"), paths):
+        if (found := router.find_plain(method, path)) is not None:
+            route = router.find(path)[method]
+            assert found == (route, route.path_reader.read(path)), f"{method} {path}"
+            plain += 1
+    assert plain or name not in {"a", "a%2Fb"}

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
@@ -29,7 +29,8 @@ from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.exchange import LARGE_BYTES, Exchange
 from coterie.gateway.operations.context import Context, Credentials
-from coterie.gateway.operations.route import Route, Stream, Target
+from coterie.gateway.operations.parsing import bad_request
+from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
@@ -51,16 +52,12 @@ _CANCELLED_MAX: Final = 2_048
 
 _FLUSH_BYTES: Final = 64 * 1024
 
-Call: TypeAlias = tuple[Route, str, str, Target | None]
-"""Route, path and query of an operation, and their parsed values if they are valid."""
-
 
 class Channel:
     """A connection after its upgrade; see `net.http.Upgraded`.
 
     Args:
         authorization: the header field of the handshake, for operations without their own.
-        find_call: parses the call of an operation, or raises a Problem.
         schedule: has `take_turn` called until there is no more work.
 
     Attributes:
@@ -76,7 +73,6 @@ class Channel:
         *,
         authorization: bytes | None,
         is_cbor: bool,
-        find_call: Callable[[str], Call],
         schedule: Callable[[Channel], None],
         on_closed: Callable[[Channel], None],
     ) -> None:
@@ -86,7 +82,6 @@ class Channel:
         self.sessions: set[str] = set()
         self.credentials: dict[str, Credentials] = {}
         self._context = context
-        self._find_call = find_call
         self._schedule = schedule
         self._on_closed = on_closed
         self._fields = {} if authorization is None else {b"authorization": authorization}
@@ -220,8 +215,9 @@ class Channel:
         if id in operations:
             reason = f"id {id} is in use; give each operation its own id"
             raise websocket.BadMessage(websocket.INVALID_DATA, reason)
+        fields = self._fields if item.headers is None else self._fields | item.headers.fields()
         try:
-            route, path, query, target = self._find_call(item.call)
+            route, names, head = self._parse_call(item.call, fields)
             self._check_limits(route, size)
         except Problem as problem:
             self._context.unrouted_metrics.done(problem.status, 0.0)
@@ -229,10 +225,8 @@ class Channel:
             return
         if not operations:
             self.connection.set_idle(False)
-        fields = self._fields if item.headers is None else self._fields | item.headers.fields()
-        head = RequestHead(route.method, path, query, fields)
         operation = operations[id] = ChannelExchange(
-            self._context, self, route, head, target, id, size
+            self._context, self, route, head, names, id, size
         )
         self._bodies_bytes += size
         if type(route) is Stream:
@@ -242,6 +236,28 @@ class Channel:
             if size > LARGE_BYTES and not operation.count_bytes(size):
                 return
         operation.start(item.body, replies.CBOR if self.is_cbor else replies.JSON, item.key)
+
+    def _parse_call(
+        self, call: str, fields: dict[bytes, bytes]
+    ) -> tuple[Route, Mapping[str, str] | None, RequestHead]:
+        """Return the result of `Context.find_route` for an operation, and the head of the equal HTTP request.
+
+        Raises:
+            Problem: there is no such operation.
+        """
+        method, _, path = call.partition(" ")
+        query = ""
+        if path[:1] != "/" or not path.isprintable():
+            raise bad_request(
+                "call", "expected method and path, as in POST /v1/locks/orders/acquire"
+            )
+        if "?" in path or "#" in path:
+            path, _, query = path.partition("#")[0].partition("?")
+        route, names = self._context.find_route(method, path)
+        is_file = route.method == "GET" and route.answer is None and type(route) is not Stream
+        if is_file or method == "HEAD":
+            raise bad_request("call", "is not available on a channel; send an HTTP request")
+        return route, names, RequestHead(method, path, query, fields)
 
     def _check_limits(self, route: Route, size: int) -> None:
         if size > route.body_bytes_max:
@@ -274,13 +290,14 @@ class Channel:
             self._watches.discard(id)
             if not self._operations:
                 self.connection.set_idle(True)
-        self._send(messages.response_item(id, response, index, self.is_cbor))
+        self.send(messages.response_item(id, response, index, self.is_cbor))
 
     def push(self, id: int, name: str, data: object, index: int | None) -> None:
         """Send a push of a watch, or with id 0, of the channel."""
-        self._send(messages.push_item(id, name, data, index, self.is_cbor))
+        self.send(messages.push_item(id, name, data, index, self.is_cbor))
 
-    def _send(self, item: bytes) -> None:
+    def send(self, item: bytes) -> None:
+        """Send an encoded item with the next message."""
         if not self._unsent:
             self._context.scheduler.after_responses(self._flush_or_close)
         self._unsent.append(item)
@@ -321,11 +338,11 @@ class ChannelExchange(Exchange):
         channel: Channel,
         route: Route,
         head: RequestHead,
-        target: Target | None,
+        names: Mapping[str, str] | None,
         id: int,
         size: int,
     ) -> None:
-        super().__init__(context, channel.connection, route, head, channel.is_cbor, target)
+        super().__init__(context, channel.connection, route, head, channel.is_cbor, names)
         self.channel = channel
         self.size = size
         self._id = id
@@ -386,6 +403,6 @@ class ChannelExchange(Exchange):
         channel = self.channel
         async for data in events:
             await channel.until_turn()
-            for push in messages.pushes_of(data):
-                channel.push(self._id, *push)
+            for item in messages.watch_items(self._id, data, channel.is_cbor):
+                channel.send(item)
         self._finish(Response(200))

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from functools import lru_cache, partial
-from typing import Final
+from functools import partial
 
 import structlog
 from aiohttp import HttpVersion11, web
 
 from coterie.api.channel import CBOR, JSON
-from coterie.gateway.channel.connection import Call, Channel
+from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.parsing import bad_request
-from coterie.gateway.operations.route import Stream
 from coterie.gateway.operations.scheduler import TimeShare
 from coterie.gateway.replies import CLUSTER_HEADER, Problem
 from coterie.net import websocket
 from coterie.net.http import SERVER, Connection, RequestHead
-
-_CACHED_CALLS_MAX: Final = 2048
-_CACHED_CALL_LENGTH_MAX: Final = 512
 
 
 class ChannelHandler:
@@ -30,7 +25,6 @@ class ChannelHandler:
         self.channels: set[Channel] = set()
         self._context = context
         self._pushes = SessionPushes(context)
-        self._cached_call = lru_cache(_CACHED_CALLS_MAX)(self._parse_call)
         self._time = TimeShare(context.loop, context.clock)
 
     async def serve(
@@ -49,7 +43,6 @@ class ChannelHandler:
             self._pushes,
             authorization=head.fields.get(b"authorization"),
             is_cbor=headers.get("Sec-WebSocket-Protocol") == CBOR,
-            find_call=self._find_call,
             schedule=self._schedule,
             on_closed=self._on_closed,
         )
@@ -80,32 +73,6 @@ class ChannelHandler:
         if context.node.cluster_id is not None:
             headers[CLUSTER_HEADER] = context.node.cluster_id
         return headers
-
-    def _find_call(self, call: str) -> Call:
-        """Parse a call. Most clients repeat theirs, so short ones are cached."""
-        is_short = len(call) <= _CACHED_CALL_LENGTH_MAX
-        return self._cached_call(call) if is_short else self._parse_call(call)
-
-    def _parse_call(self, call: str) -> Call:
-        """Parse the method and path of an operation.
-
-        Raises:
-            Problem: there is no such operation.
-        """
-        method, _, target = call.partition(" ")
-        if not target.startswith("/") or not target.isprintable():
-            raise bad_request(
-                "call", "expected method and path, as in POST /v1/locks/orders/acquire"
-            )
-        path, _, query = target.partition("#")[0].partition("?")
-        route = self._context.find_route(method, path)
-        is_file = route.method == "GET" and route.answer is None and not isinstance(route, Stream)
-        if is_file or method == "HEAD":
-            raise bad_request("call", "is not available on a channel; send an HTTP request")
-        try:
-            return route, path, query, route.read_target(path, query)
-        except Problem:
-            return route, path, query, None  # The exchange reports it, and counts it for its route.
 
     def _schedule(self, channel: Channel) -> None:
         """Give a channel turns until it has no more work."""

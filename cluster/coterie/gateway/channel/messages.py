@@ -5,7 +5,7 @@ Bodies stay encoded here: they have the same parsers and encoders as those of HT
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import lru_cache
 from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
@@ -91,13 +91,23 @@ def push_item(id: int, name: str, data: object, index: int | None, is_cbor: bool
     return replies.encode(item, is_cbor) if is_cbor else replies.encode_json(item)
 
 
-def pushes_of(events: bytes) -> Iterator[tuple[str, object, int | None]]:
-    """Iterate over name, data and position of server-sent events, which all watchers share."""
+def watch_items(id: int, events: bytes, is_cbor: bool) -> list[bytes]:
+    """Return the pushes of a watch, given its server-sent events."""
+    head = b"\x84" + cbor.encode(id) if is_cbor else b"[%d" % id
+    return [head + rest for rest in _pushes_without_id(events, is_cbor)]
+
+
+@lru_cache(maxsize=8)
+def _pushes_without_id(events: bytes, is_cbor: bool) -> list[bytes]:
+    """Return the pushes from the end of their id. Many watchers get the same events at the same time."""
+    pushes = []
     for event in events.split(b"\n\n")[:-1]:
         fields = dict(line.partition(b": ")[::2] for line in event.split(b"\n"))
         position = int(fields[b"id"]) if b"id" in fields else None
-        data = msgspec.Raw(fields.get(b"data", b"{}"))
-        yield fields.get(b"event", b"heartbeat").decode(), data, position
+        name, data = fields.get(b"event", b"heartbeat").decode(), fields.get(b"data", b"{}")
+        # In both formats, the start of the array and the id 0 have two bytes.
+        pushes.append(push_item(0, name, msgspec.Raw(data), position, is_cbor)[2:])
+    return pushes
 
 
 def frame_of(items: list[bytes], is_cbor: bool) -> bytes:

@@ -83,15 +83,17 @@ class Context:
     otel: Exporter | None = None
     is_draining: bool = False
 
-    def find_route(self, method: str, path: str) -> Route:
-        """Return the route of a request.
+    def find_route(self, method: str, path: str) -> tuple[Route, Mapping[str, str] | None]:
+        """Return the route of a request, and the names in its path if they need no further parsing.
 
         Raises:
             Problem: there is none.
         """
+        if (found := self.router.find_plain(method, path)) is not None:
+            return found
         routes = self.router.find(path)
         if (route := routes.get("GET" if method == "HEAD" else method)) is not None:
-            return route
+            return route, None
         if not routes:
             detail = "unknown path; /docs and /openapi.json list all operations"
             if self._may_be_decoded(path):

@@ -6,11 +6,11 @@ always agree.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -24,9 +24,6 @@ from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
-
-Target: TypeAlias = tuple[Mapping[str, str], Mapping[str, Any]]
-"""The names in a path, and the parameters of its query."""
 
 
 class Lane(IntEnum):
@@ -93,15 +90,6 @@ class Route:
     def body_reader(self) -> BodyReader:
         """The parser of its bodies."""
         return BodyReader(self.body)
-
-    def read_target(self, path: str, query: str) -> Target:
-        """Parse a percent-encoded path and query.
-
-        Raises:
-            Problem: `bad_request`.
-        """
-        query = "" if self.ignores_query else query
-        return self.path_reader.read(path), self.query_reader.read(query)
 
     @property
     def is_audited(self) -> bool:

@@ -101,6 +101,8 @@ class Amounts:
 
     def largest(self) -> str:
         """Return the principal with the largest amount; of several, the first by name."""
+        if len(self.of) == 1:
+            return next(iter(self.of))
         heap = self._heap
         if not heap:
             heap += [(-amount, principal) for principal, amount in self.of.items()]
