@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 import shutil
 import threading
@@ -16,7 +17,7 @@ from coterie import errors
 from coterie.api.locks import AcquireLock
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened, SessionRenewed
 from coterie.node.driver import Driver
-from coterie.node.pending import Reply, RequestAnswered, RequestFailed
+from coterie.node.pending import Reply, RequestAnswered, RequestFailed, ignore_reply
 from coterie.node.settings import NodeSettings
 from coterie.peers.transport import BUFFER_BYTES_MAX
 from coterie.replication.engine import Engine, EngineSettings
@@ -374,6 +375,34 @@ async def test_a_slow_disk_is_waited_for_beside_the_loop() -> None:
         await until(lambda: len(replies) == 11)
         assert all(isinstance(reply, RequestAnswered) for reply in replies)
         assert three.fatal == []
+
+
+async def test_a_response_does_not_wait_for_the_sync_of_the_next_entry() -> None:
+    """The disk is too fast for a thread otherwise. The event loop sends responses, so it must go on."""
+    async with trio() as three:
+        assert three.leader is not None
+        driver = three[three.leader]
+        await three.session(three.leader)
+        await until(three.is_level)
+        node, loop = driver.node, asyncio.get_running_loop()
+        end_round, wait_for_disk = node.end_round, node.engine.wait_for_disk
+        responded, waited = threading.Event(), []
+
+        def submit_the_second() -> float:
+            node.submit(OpenSession("y", 600_000), ignore_reply)
+            node.end_round, node.engine.wait_for_disk = end_round, second_sync  # type: ignore[method-assign]
+            return end_round()
+
+        def second_sync() -> None:
+            waited.append(responded.wait(10.0))
+            wait_for_disk()
+
+        # The second entry follows in the round that commits the first.
+        driver._disk_s, node._proposer.pace.sync_s, node._status_at = 0.002, 100.0, math.inf
+        node.submit(OpenSession("x", 600_000), lambda _: loop.call_soon(responded.set))
+        node.end_round = submit_the_second  # type: ignore[method-assign]
+        await until(lambda: waited)
+        assert waited[0]
 
 
 async def test_a_sync_that_fails_in_the_thread_is_fatal_too() -> None:

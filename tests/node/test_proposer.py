@@ -39,6 +39,7 @@ def test_a_write_of_a_busy_leader_takes_one_round_trip(make: Make) -> None:
     asks = put_in_each_step(nodes, 200)
     assert sum(not ask.is_over for ask in asks) * STEP_S <= 1.2 * ROUND_TRIP_S
     assert all(ask.is_over for ask in asks[: -round(1.2 * ROUND_TRIP_S / STEP_S)])
+    assert nodes["a"].counters.entries_pipelined >= 100
 
 
 @pytest.mark.parametrize(("sync_s", "entries"), [(0.0, range(15, 31)), (0.006, range(3, 5))])

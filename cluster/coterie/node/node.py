@@ -109,7 +109,7 @@ class Node:
         now = self._sweep_at = self._tick_at = self._status_at = clock()
         self._store_at = now + _STORE_EVERY_S
         # For traces: (last index, start, end) of the latest syncs.
-        self._syncs: deque[tuple[int, float, float]] = deque(maxlen=16)
+        self._syncs: deque[tuple[int, float, float]] = deque(maxlen=settings.engine.window + 16)
         # Each start uses other ids, because the response to an old read contains an outdated index.
         request_ids = itertools.count((identity.boot << 32) + 1)
 

@@ -159,6 +159,7 @@ class Proposer:
         )
         self.pace.add(self._engine.last_index + 1, sealed, self._round_at)
         self._counters.entries_sealed += 1
+        self._counters.entries_pipelined += self._engine.last_index > self._engine.commit_index
         self._counters.commands_sealed += sealed.requests
         return sealed.payload
 

@@ -77,11 +77,13 @@ class Counters:
     """Event counters since the start.
 
     Attributes:
+        entries_pipelined: sealed entries that followed an uncommitted one.
         sync_buckets: numbers of syncs, by the first of SYNC_BOUNDS_S that they did not exceed.
     """
 
     rounds: int = 0
     entries_sealed: int = 0
+    entries_pipelined: int = 0
     commands_sealed: int = 0
     entries_applied: int = 0
     commands_applied: int = 0
