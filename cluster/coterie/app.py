@@ -12,7 +12,7 @@ import secrets
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -37,6 +37,7 @@ from coterie.host.memory import available_bytes, used_bytes
 from coterie.node.capacity import measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
+from coterie.node.peers import NodeStatus, round_trip_problems
 from coterie.node.settings import NodeSettings
 from coterie.replication.engine import EngineSettings, check_library, use_clock
 from coterie.replication.guard import EngineFault
@@ -65,7 +66,7 @@ FILES_S = 30.0
 immediate check."""
 
 CLOCKS_S = 5.0
-"""Interval between two comparisons of the nodes' wall clocks."""
+"""Interval between two comparisons of the nodes' wall clocks, and of their round trips."""
 
 log = structlog.get_logger("coterie")
 
@@ -156,7 +157,7 @@ class App:
         memory_max = config.memory_max or available_bytes() // 2
         peer_tls = self._certificates.get("tls_cert")
         self._driver = Driver(
-            _settings(config, memory_max),
+            node_settings(config, memory_max),
             identity=identity,
             disk=disk,
             dumper=ForkDumper,
@@ -232,10 +233,14 @@ class App:
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload.set)
         renewing = asyncio.create_task(self._keep_files_current(reload))
         skewed: set[str] = set()
+        misfits: set[str] = set()
         await asyncio.gather(
             _repeat(1.0, self._note_expired, stopping),
             _repeat(
                 CLOCKS_S, lambda: log_skews(self._node.wall_clock.skews_ms(), skewed), stopping
+            ),
+            _repeat(
+                CLOCKS_S, lambda: log_round_trips(self._node.status().nodes, misfits), stopping
             ),
             _repeat(1.0, self._collector.collect_young, stopping),
             _repeat(15.0, self._collect_old, stopping),
@@ -359,7 +364,10 @@ def _allow_many_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def _settings(config: Config, memory_max: int) -> NodeSettings:
+def node_settings(config: Config, memory_max: int) -> NodeSettings:
+    """Return the settings of the node and its engine."""
+    # Members need a second to dial, and five round trips to connect.
+    listen_first = 1.0 + 5 * config.round_trip_ms / 1000
     snapshot_bytes = config.snapshot_bytes
     if config.access:
         # The log is in memory too, and any principal can fill it.
@@ -368,6 +376,8 @@ def _settings(config: Config, memory_max: int) -> NodeSettings:
         node=config.node,
         peers={name: str(address) for name, address in config.peers.items()},
         address=str(config.advertise_listen),
+        listen_first=listen_first,
+        round_trip=config.round_trip_ms / 1000,
         replace_lost=config.replace_lost,
         http=config.advertise_http,
         version=__version__,
@@ -381,6 +391,7 @@ def _settings(config: Config, memory_max: int) -> NodeSettings:
             election_min=config.election_min_ms / 1000,
             election_max=config.election_max_ms / 1000,
             check_quorum=config.election_max_ms / 1000,
+            listen_first=listen_first,
             snapshot_entries=config.snapshot_entries,
             snapshot_bytes=snapshot_bytes,
         ),
@@ -466,6 +477,19 @@ def log_skews(skews_ms: Mapping[str, int], skewed: set[str]) -> None:
         elif abs(skew_ms) <= SKEW_MS_MAX and peer in skewed:
             skewed.remove(peer)
             log.info("wall clocks agree again", peer=peer)
+
+
+def log_round_trips(nodes: Sequence[NodeStatus], logged: set[str]) -> None:
+    """Log each problem with the setting `round_trip_ms` when it appears.
+
+    Args:
+        logged: the keys of the problems at the last call; it is updated.
+    """
+    problems = round_trip_problems(nodes)
+    for key in sorted(problems.keys() - logged):
+        log.warning("round_trip_ms does not fit", reason=problems[key])
+    logged.clear()
+    logged.update(problems)
 
 
 def _die(error: BaseException) -> None:

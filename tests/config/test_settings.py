@@ -57,6 +57,15 @@ class TestSources:
         assert str(found.origins["cluster"]) == f"file {file}"
         assert str(found.origins["heartbeat_ms"]) == "default"
 
+    def test_election_timeouts_follow_the_round_trip_unless_they_are_given(self) -> None:
+        near = load(LEAST, {})
+        assert (near.election_min_ms, near.election_max_ms) == (400, 900)
+        far = load(LEAST | {"round_trip_ms": "240ms"}, {})
+        assert (far.election_min_ms, far.election_max_ms) == (1_360, 2_820)
+        assert str(far.origins["election_min_ms"]) == "derived from round_trip_ms"
+        given = load(LEAST | {"round_trip_ms": "240ms", "election_min_ms": 400}, {})
+        assert (given.election_min_ms, given.election_max_ms) == (400, 2_820)
+
     def test_the_environment_may_name_the_file(self, tmp_path: Path) -> None:
         """COTERIE_CONFIG is used unless the flag is given."""
         file = write(tmp_path, 'cluster = "named"')

@@ -25,7 +25,7 @@ from coterie.replication.engine import EngineSettings
 from coterie.storage.identity import Identity
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import InlineDumper
-from coterie.wire.frames import Storage
+from coterie.wire.frames import MembersRequest, Storage
 from jepsen.simulation.disk import SimDisk
 from tests.replication.group import Network, Packet, add_founders, founders_of, library_clock
 
@@ -110,7 +110,7 @@ class Nodes(Network):
         self.storage: dict[str, Storage] = {}
         self._seed = seed
         self._engine = engine or EngineSettings()
-        self._settings = settings
+        self._settings = {name: dict(settings) for name in self.names}
 
     @property
     def running(self) -> list[str]:
@@ -162,7 +162,7 @@ class Nodes(Network):
                 engine=self._engine,
                 segment_bytes=1 << 16,
                 newest_level=self.newest[name],
-                **self._settings,
+                **self._settings[name],
             ),
             admission=self.admissions[name],
             disk=disk,
@@ -189,6 +189,12 @@ class Nodes(Network):
         self.forget_messages_to(name)
         for other in self.running:
             self.disconnected(other, name)
+
+    def restart(self, name: str, **settings: Any) -> None:
+        """Restart a node; it keeps these settings from now on."""
+        self.crash(name)
+        self._settings[name] |= settings
+        self.start(name)
 
     # ---- called by the network --------------------------------------------------------------
 
@@ -252,6 +258,12 @@ class Nodes(Network):
             self.nodes[self.leader].engine.transfer(name, lambda _: None)
             self.until(lambda: self.leader == name and self.is_level())
         return self.nodes[name]
+
+    def change_members(self, request: MembersRequest) -> None:
+        """Change the members at the leader."""
+        ask = Ask(self.leader or "")
+        self.nodes[ask.node].change_members(request, ask.take)
+        self.answer(ask)
 
     def submit(self, name: str, command: Command, **how: Any) -> Ask:
         """Submit a command to a node."""

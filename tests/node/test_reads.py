@@ -9,7 +9,7 @@ import pytest
 
 from coterie.errors import NoLeader
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
-from coterie.node.reads import ASKED_AGAIN_AFTER_S, Reads
+from coterie.node.reads import Reads
 from coterie.wire.frames import PeerMessage, ReadRequest, ReadResponse
 from tests.replication.group import Group, library_clock
 
@@ -25,6 +25,7 @@ class Follower:
             self.engine,
             send=lambda _, message: self.sent.append(message),
             request_ids=itertools.count(1),
+            ask_again_after=0.3,
         )
 
     def add(self, *, asks_at: float | None = None, deadline: float = 10.0) -> list[Reply]:
@@ -76,7 +77,7 @@ def test_a_lost_request_is_sent_again_by_its_own_age(follower: Follower) -> None
     """A recent request is not repeated, and the response to any copy counts."""
     old, young = follower.add(asks_at=5.0), follower.add(asks_at=5.2)
     for _ in range(2):
-        follower.reads.sweep(5.0 + ASKED_AGAIN_AFTER_S, None)
+        follower.reads.sweep(5.0 + 0.3, None)
     assert follower.sent == [ReadRequest(1), ReadRequest(2), ReadRequest(1)]
     follower.respond(1, 1)
     follower.respond(1, 2)

@@ -97,10 +97,13 @@ class NodeView(msgspec.Struct, frozen=True):
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
-    `expired_certificates` names their settings. These and `storage` are as last reported.
+    `expired_certificates` names their settings. `round_trip_ms` is its setting, and
+    `measured_round_trip_ms` the longest round trip from it to a voter. These and `storage` are as last reported.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"expired_certificates": 2}
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("expired_certificates", "round_trip_ms", "measured_round_trip_ms"), 2
+    )
 
     id: str
     http: str
@@ -122,6 +125,8 @@ class NodeView(msgspec.Struct, frozen=True):
     backup_at_ms: int | None
     access: bool | None
     expired_certificates: list[str]
+    round_trip_ms: int | None
+    measured_round_trip_ms: int | None
 
 
 class ClusterView(msgspec.Struct, frozen=True):

@@ -254,18 +254,25 @@ class Config:
         "id bigint, data text",
         "columns of the tasks returned by get_work (session_task)",
     )
+    round_trip_ms: int = setting(
+        duration_ms(0, 500),
+        0,
+        "longest round trip between nodes in different regions; the timeouts follow from it",
+    )
     heartbeat_ms: int = setting(
         duration_ms(10, 10_000), 100, "interval between the leader's heartbeats"
     )
     election_min_ms: int = setting(
         duration_ms(50, 60_000),
         400,
-        "minimum time without a heartbeat before a node starts an election",
+        "minimum time without a heartbeat before a node starts an election; the default grows by 4 "
+        "round trips",
     )
     election_max_ms: int = setting(
         duration_ms(50, 60_000),
         900,
-        "maximum of that time; a leader without a majority steps down after it",
+        "maximum of that time; a leader without a majority steps down after it; the default grows by 8 "
+        "round trips",
     )
     snapshot_entries: int = setting(
         count(10, 10**9), 100_000, "number of log entries between snapshots"

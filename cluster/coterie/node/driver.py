@@ -95,6 +95,7 @@ class Driver:
             rng=rng,
             ssl_server=ssl_server,
             ssl_client=ssl_client,
+            pace=settings.transport,
         )
         self.node = Node(
             settings,
@@ -131,7 +132,7 @@ class Driver:
         """
         node, deadline = self.node, self._loop.time() + timeout_s
         node.drain()
-        end = min(deadline, self._loop.time() + _HANDOVER_S_MAX)
+        end = min(deadline, self._loop.time() + node.settings.after(_HANDOVER_S_MAX, round_trips=4))
         while self._can_hand_over() and self._loop.time() < end:
             done = self._loop.create_future()
 

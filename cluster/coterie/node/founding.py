@@ -150,7 +150,8 @@ class Founding:
             self._fail(_refusal("peers_missing", detail))
         elif now >= attempt.ask_at:
             attempt.id = next(self._request_ids)
-            attempt.ask_at, attempt.responses = now + _ASK_AGAIN_S, {}
+            attempt.ask_at = now + self._settings.after(_ASK_AGAIN_S, round_trips=1)
+            attempt.responses = {}
             for peer in self._settings.peers:
                 self._send(peer, FoundingRequest(attempt.id, self._names))
 
@@ -197,7 +198,10 @@ class Founding:
     def _member_in_contact(self, now: float) -> str | None:
         if (hello := self._admission.contact) is not None:
             self._admission.contact = None
-            self._contact, self._contact_until = hello.node, now + CONTACT_S
+            self._contact, self._contact_until = (
+                hello.node,
+                now + self._settings.after(CONTACT_S, round_trips=5),
+            )
             # Release 0.2.0 does not report it.
             self._contact_has_log = hello.committed[0] > 0 or not hello.revision
         return self._contact if now < self._contact_until else None

@@ -74,6 +74,7 @@ class Health:
         self._measure_storage = storage
         self._memory = 0.0
         self._storage: Storage | None = None
+        self._measured_round_trip_ms: int | None = None
         # The time of the leader's last status, and its commit index then.
         self._reported = (-math.inf, 0)
         self._current_at = -math.inf
@@ -117,6 +118,8 @@ class Health:
             backup_at_ms=self._replica.backup_at_ms,
             access=self._settings.access,
             expired_certificates=self.expired_certificates,
+            round_trip_ms=round(self._settings.round_trip * 1000),
+            measured_round_trip_ms=self._measured_round_trip_ms,
         )
         peers = self._peers.statuses(
             now,
@@ -162,14 +165,15 @@ class Health:
             return int((now - self.round_at) * 1000) if self._is_stalled(now) else 0
         current_at = self._last_current_at()
         if current_at > -math.inf:
-            return int((now - current_at) * 1000)
+            # The leader's status was on its way for a part of a round trip.
+            return int(self._settings.after(now - current_at, round_trips=1) * 1000)
         wall_ms = self._replica.machine.core.wall_ms
         return max(0, self._wall_clock.now_ms() - wall_ms) if wall_ms else None
 
     # ---- status messages
 
     def measure(self, now: float) -> None:
-        """Measure memory and disk, and combine them with the reports of the peers."""
+        """Measure memory, disk and round trips, and combine them with the reports of the peers."""
         engine, state_bytes = self._engine, self._replica.machine.bytes_max
         self._storage = self._measure_storage(engine)
         self._memory = self._measure_memory(state_bytes + engine.journal.size_bytes + PROCESS_BYTES)
@@ -178,13 +182,14 @@ class Health:
             self._memory, self._storage, True, self._settings.memory_max
         )
         voters = engine.members.voters if engine.members else ()
+        self._measured_round_trip_ms = self._peers.longest_round_trip_ms(voters)
         self._capacity.update(
             reports, voters, state_bytes, self._replica.machine.core.accounts.pool_used
         )
         if self._replica.cluster_clock.leads:
             self._note_commit(now, engine.applied_index)
 
-    def message(self, *, wall_ms: int, sync_s: float) -> Status:
+    def message(self, now: float, *, wall_ms: int, sync_s: float) -> Status:
         """Return the status for the peers.
 
         Args:
@@ -217,11 +222,17 @@ class Health:
             acknowledged=self._admission.acknowledged(),
             not_connected_to=self._peers.not_connected,
             memory_max=settings.memory_max,
+            round_trip_ms=round(settings.round_trip * 1000),
+            measured_round_trip_ms=self._measured_round_trip_ms,
+            sent_ms=int(now * 1000),
+            echoes_ms=self._peers.echoes_ms(now),
         )
 
     def on_status(self, peer: str, status: Status, now: float) -> None:
         """Store the status of a peer."""
         self._peers.note(peer, status, now)
+        if (echo_ms := status.echoes_ms.get(self._settings.node)) is not None:
+            self._peers.note_echo(peer, echo_ms, now)
         index, digest = status.digest_at
         if index:
             self._replica.digests.receive(peer, index, digest)

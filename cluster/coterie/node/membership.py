@@ -232,7 +232,8 @@ class MembersAdmin:
                 on_reply(reply)
             else:
                 # The caller expects that this node knows the change, unless it was removed.
-                self._read(lambda _: on_reply(reply), timeout_ms=1_000)
+                limit_s = self._settings.after(1.0, round_trips=2)
+                self._read(lambda _: on_reply(reply), timeout_ms=int(limit_s * 1000))
 
         members = self._engine.members
         self._changes[next(self._request_ids)] = _Change(
@@ -286,7 +287,7 @@ class MembersAdmin:
             pending.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
             self._fail(request.id, pending.failure())
             return
-        pending.ask_at = now + _ASK_AGAIN_S
+        pending.ask_at = now + self._settings.after(_ASK_AGAIN_S, round_trips=2)
         pending.open += 1
         if leader == self._node:
             self._carry_out(request, self._complete)

@@ -140,9 +140,14 @@ class Node:
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
         self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
-        self._peers = peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
+        self._peers = peers = Peers(settings.peers, fresh_for=settings.unreachable_after)
         self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
-        self._reads = Reads(engine, send=send_message, request_ids=request_ids)
+        self._reads = Reads(
+            engine,
+            send=send_message,
+            request_ids=request_ids,
+            ask_again_after=settings.read_again_after,
+        )
         engine.source = self._proposer = Proposer(
             settings,
             engine=engine,
@@ -520,7 +525,7 @@ class Node:
             self._store_at = now + _STORE_EVERY_S
             admission.store()
         sync_s = self._transfers.sync_times.mean_s
-        frame = frames.encode(self.health.message(wall_ms=self._wall_ms(), sync_s=sync_s))
+        frame = frames.encode(self.health.message(now, wall_ms=self._wall_ms(), sync_s=sync_s))
         for peer in self._peers.connected:
             self._send_frame(peer, frame)
 

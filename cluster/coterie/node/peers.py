@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final, Protocol
 
 from coterie.node.capacity import Report
 from coterie.wire.frames import PeerMessage, Status, Storage
 
 Send = Callable[[str, PeerMessage], None]
 """Sends a message to a peer, and may drop it."""
+
+ROUND_TRIP_MARGIN_MS: Final = 50
+"""The timeouts also suit a round trip that is longer than the setting by this much."""
+
+# The shortest of so many round trips counts, because the others include the time in queues.
+_ROUND_TRIPS_KEPT: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +31,7 @@ class NodeStatus:
     it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
     removed when this one is a voter.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
-    not_connected_to: see `Status`.
+    not_connected_to, round_trip_ms, measured_round_trip_ms: see `Status`.
     """
 
     id: str
@@ -49,6 +56,39 @@ class NodeStatus:
     access: bool | None = None
     expired_certificates: tuple[str, ...] = ()
     not_connected_to: tuple[str, ...] = ()
+    round_trip_ms: int | None = None
+    measured_round_trip_ms: int | None = None
+
+
+class RoundTrips(Protocol):
+    """The part of a `NodeStatus`, or of its view in a client, that is about round trips."""
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def member(self) -> str: ...
+    @property
+    def round_trip_ms(self) -> int | None: ...
+    @property
+    def measured_round_trip_ms(self) -> int | None: ...
+
+
+def round_trip_problems(nodes: Sequence[RoundTrips]) -> dict[str, str]:
+    """Describe where `round_trip_ms` is too low, by node, and whether it differs among voters, as "".
+
+    A distant learner may have a higher value than the voters, because it takes no part in elections.
+    """
+    problems = {
+        node.id: f"{node.id} measures {measured} ms to a voter, but has round_trip_ms = {setting}"
+        for node in nodes
+        if (setting := node.round_trip_ms) is not None
+        and (measured := node.measured_round_trip_ms or 0) > setting + ROUND_TRIP_MARGIN_MS
+    }
+    voters = [node for node in nodes if node.member == "voter" and node.round_trip_ms is not None]
+    if len({node.round_trip_ms for node in voters}) > 1:
+        values = ", ".join(f"{node.id} has {node.round_trip_ms}" for node in voters)
+        problems[""] = f"round_trip_ms differs among the voters: {values}"
+    return problems
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +152,7 @@ class _Received:
     status: Status | None = None
     at: float = float("-inf")
     status_at: float = float("-inf")
+    round_trips_ms: deque[int] = field(default_factory=lambda: deque(maxlen=_ROUND_TRIPS_KEPT))
 
 
 class Peers:
@@ -163,6 +204,27 @@ class Peers:
         """Store the status reported by `peer`."""
         self._received[peer].status = status
         self._received[peer].status_at = now
+
+    def note_echo(self, peer: str, echo_ms: int, now: float) -> None:
+        """Measure a round trip; see `Status.echoes_ms`."""
+        # An echo from before a restart of this machine can be ahead of its clock.
+        if (round_trip_ms := int(now * 1000) - echo_ms) >= 0:
+            self._received[peer].round_trips_ms.append(round_trip_ms)
+
+    def echoes_ms(self, now: float) -> dict[str, int]:
+        """Return the echoes for the status of this node."""
+        return {
+            peer: status.sent_ms + int((now - received.status_at) * 1000)
+            for peer, received in self._received.items()
+            if peer in self._connected
+            and (status := received.status) is not None
+            and status.sent_ms is not None
+        }
+
+    def longest_round_trip_ms(self, among: Collection[str]) -> int | None:
+        """Return the longest round trip to one of these peers; None until one is measured."""
+        kept = (self._received[peer].round_trips_ms for peer in self._connected if peer in among)
+        return max((min(some) for some in kept if len(some) == _ROUND_TRIPS_KEPT), default=None)
 
     def sync_times(self) -> dict[str, float]:
         """Return the average duration of the disk syncs of each connected peer, in seconds."""
@@ -249,4 +311,6 @@ class Peers:
             access=None if status is None else status.access,
             expired_certificates=() if status is None else status.expired_certificates,
             not_connected_to=() if status is None else status.not_connected_to,
+            round_trip_ms=None if status is None else status.round_trip_ms,
+            measured_round_trip_ms=None if status is None else status.measured_round_trip_ms,
         )

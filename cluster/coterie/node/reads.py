@@ -16,8 +16,6 @@ from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.replication.engine import Engine
 from coterie.wire.frames import ReadRequest, ReadResponse
 
-ASKED_AGAIN_AFTER_S = 0.3
-
 
 @dataclass(slots=True)
 class PendingRead:
@@ -33,9 +31,13 @@ class Reads:
 
     Args:
         request_ids: yields ids that no other start of this node uses.
+        ask_again_after: a request to the leader is repeated after this time without a response.
     """
 
-    def __init__(self, engine: Engine, *, send: Send, request_ids: Iterator[int]) -> None:
+    def __init__(
+        self, engine: Engine, *, send: Send, request_ids: Iterator[int], ask_again_after: float
+    ) -> None:
+        self._ask_again_after = ask_again_after
         self._engine = engine
         self._send = send
         self._request_ids = request_ids
@@ -129,7 +131,7 @@ class Reads:
             if not kept:
                 del self._asked[request_id]
                 continue
-            if leader is not None and sent_at <= now - ASKED_AGAIN_AFTER_S:
+            if leader is not None and sent_at <= now - self._ask_again_after:
                 # The same id, so that the response to any copy counts: a leader with a slow disk may
                 # need longer than that for each.
                 self._send(leader, ReadRequest(request_id))

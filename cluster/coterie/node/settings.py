@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from coterie.api.schema import levels
+from coterie.peers.transport import TransportTimeouts
 from coterie.replication.engine import EngineSettings
 
 
@@ -20,6 +21,7 @@ class NodeSettings:
         address: of this node for its peers; may be empty.
         listen_first: after its start, an empty node takes part in no foundation for this time, in which
             members of an existing cluster dial it.
+        round_trip: the longest round trip to a peer; 0 in one data centre. See `after`.
         replace_lost: replace a member that comes back with an empty data folder.
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
@@ -29,8 +31,6 @@ class NodeSettings:
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
         round_every: maximum time between two rounds, unless the node only waits for a heartbeat.
         sweep_every: interval between two checks of the requests in progress.
-        resend_after: after this time without an outcome, a follower checks whether a request was lost.
-        no_leader_after: time that a request waits for a leader.
         time_every: maximum time between two entries while there are deadlines. A new leader
             continues from the last entry, so this limits the delay of a deadline.
         status_every: interval between two status messages to the peers.
@@ -45,6 +45,7 @@ class NodeSettings:
     peers: Mapping[str, str] = field(default_factory=dict)
     address: str = ""
     listen_first: float = 1.0
+    round_trip: float = 0.0
     replace_lost: bool = False
     http: str = ""
     version: str = ""
@@ -60,13 +61,45 @@ class NodeSettings:
     inbox_bytes_max: int = 128 << 20
     round_every: float = 0.02
     sweep_every: float = 0.1
-    resend_after: float = 1.0
-    no_leader_after: float = 2.5
     time_every: float = 0.5
     status_every: float = 0.5
     newest_level: int = levels.LEVEL
     finish_upgrade_after: float | None = None
     slow_disk_after: float = 10.0
+
+    def after(self, seconds: float, *, round_trips: int) -> float:
+        """Return a timeout that is `seconds` in one data centre, and grows by some round trips."""
+        return seconds + round_trips * self.round_trip
+
+    @property
+    def resend_after(self) -> float:
+        """After this time without an outcome, a follower checks whether a request was lost."""
+        return self.after(1.0, round_trips=2)
+
+    @property
+    def read_again_after(self) -> float:
+        """After this time without a response, a follower repeats the request for a read."""
+        return self.after(0.3, round_trips=2)
+
+    @property
+    def no_leader_after(self) -> float:
+        """Time that a request waits for a leader: the longest election timeout, and an election."""
+        return self.after(2.5, round_trips=12)
+
+    @property
+    def unreachable_after(self) -> float:
+        """A peer without a message for this time is shown as unreachable."""
+        return self.after(2 * self.status_every, round_trips=4)
+
+    @property
+    def transport(self) -> TransportTimeouts:
+        """The timeouts of the connections to peers. TCP, TLS and the handshake take five round trips."""
+        near = TransportTimeouts()
+        return replace(
+            near,
+            silence_s=self.after(near.silence_s, round_trips=4),
+            handshake_s=self.after(near.handshake_s, round_trips=5),
+        )
 
 
 SYNC_BOUNDS_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1.0, math.inf)

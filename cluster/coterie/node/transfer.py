@@ -28,9 +28,6 @@ disk would have to be slower by the same factor."""
 # A single stalled sync counts as no more than this.
 _INTERVAL_S_MAX: Final = 1.0
 
-# For the response of the leader, and for the election of the next one.
-_TIMEOUT_S: Final = 3.0
-
 _DETAILS: Final = {
     "no_candidate": "no node is connected, running and sufficiently up to date to take over",
     "transfer_running": "another leadership transfer is in progress",
@@ -58,6 +55,8 @@ class Transfers:
         request_ids: Iterator[int],
     ) -> None:
         self.sync_times = SyncTimes(settings.slow_disk_after)
+        # For the response of the leader, and for the election of the next one.
+        self._timeout_s = settings.after(3.0, round_trips=8)
         self._lag_max = settings.engine.transfer_lag_max
         self._engine = engine
         self._peers = peers
@@ -89,7 +88,7 @@ class Transfers:
             on_reply(RequestFailed(NoLeader("no leader, so leadership cannot be transferred")))
         else:
             request_id = next(self._request_ids)
-            self._forwarded[request_id] = on_reply, self._clock() + _TIMEOUT_S
+            self._forwarded[request_id] = on_reply, self._clock() + self._timeout_s
             self._send(engine.leader, TransferRequest(request_id, to))
 
     def on_request(self, peer: str, request: TransferRequest, now: float) -> None:
@@ -156,7 +155,7 @@ class Transfers:
     def _begin(self, to: str | None, on_reply: OnReply) -> None:
         def on_done(error: str | None) -> None:
             if error is None:
-                self._handed_over.append((on_reply, self._clock() + _TIMEOUT_S))
+                self._handed_over.append((on_reply, self._clock() + self._timeout_s))
             else:
                 on_reply(RequestFailed(_refusal(error)))
 

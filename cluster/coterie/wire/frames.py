@@ -210,7 +210,9 @@ class Status(PeerMessage, frozen=True, tag=24):
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
     the last complete backup of this process started. access: it requires access tokens.
     expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
-    send. memory_max: its memory limit in bytes; 0 if unknown.
+    send. memory_max: its memory limit in bytes; 0 if unknown. round_trip_ms: its setting.
+    measured_round_trip_ms: the longest one to a voter. sent_ms: its monotonic clock. echoes_ms: by peer, the
+    last `sent_ms` of that peer plus the time since it arrived.
     """
 
     boot: Count
@@ -237,6 +239,10 @@ class Status(PeerMessage, frozen=True, tag=24):
     acknowledged: Acknowledged = {}
     not_connected_to: Annotated[tuple[NodeName, ...], msgspec.Meta(max_length=64)] = ()
     memory_max: Count = 0
+    round_trip_ms: Count | None = None
+    measured_round_trip_ms: Count | None = None
+    sent_ms: Count | None = None
+    echoes_ms: Annotated[dict[NodeName, Count], msgspec.Meta(max_length=64)] = {}
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

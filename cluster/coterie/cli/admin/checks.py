@@ -28,6 +28,7 @@ from coterie.config.values import Address
 from coterie.fronts.registry import RIGHTS
 from coterie.gateway.auth.principals import Principal
 from coterie.host.clock import SKEW_MS_MAX, monotonic
+from coterie.node.peers import round_trip_problems
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
 
 State = Literal["ok", "warning", "wrong"]
@@ -179,7 +180,7 @@ def _address(name: str, address: Address, *, is_running: bool) -> Finding:
 def cluster_health(
     states: Mapping[str, ClusterView], failures: Mapping[str, str], config: Config | None
 ) -> list[Finding]:
-    """Check the leader, missing and slow nodes, versions, and whether all states are equal.
+    """Check the leader, missing and slow nodes, versions, round trips, and whether all states are equal.
 
     Args:
         states: view of the cluster by endpoint.
@@ -204,7 +205,7 @@ def cluster_health(
         )
         found = f"leader {best.leader}, term {best.term}; nodes: {names}"
         findings.append(Finding("cluster", "ok", found))
-    findings += _lags(best) + _versions(best)
+    findings += _lags(best) + _versions(best) + _round_trips(best)
     compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
     if not diverged(best):
         found = f"{compared} of {len(best.nodes)} nodes have the same state at index {best.applied}"
@@ -256,6 +257,18 @@ def _versions(best: ClusterView) -> list[Finding]:
         hint = "finish the upgrade, one node at a time, the leader last"
         return [Finding("versions", "warning", text, hint)]
     return [Finding("versions", "ok", text or "unknown")]
+
+
+def _round_trips(best: ClusterView) -> list[Finding]:
+    hint = (
+        "set round_trip_ms to the longest round trip, the same on all voters; restart one at a time"
+    )
+    problems = round_trip_problems(best.nodes).values()
+    findings = [Finding("distance", "warning", problem, hint) for problem in problems]
+    measured = [ms for node in best.nodes if (ms := node.measured_round_trip_ms) is not None]
+    if measured and not findings:
+        return [Finding("distance", "ok", f"round trips of at most {max(measured)} ms")]
+    return findings
 
 
 def clock_skew(dates_ms: Mapping[str, int], here_ms: int) -> list[Finding]:
