@@ -378,6 +378,7 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
         address=str(config.advertise_listen),
         listen_first=listen_first,
         round_trip=config.round_trip_ms / 1000,
+        leader_priority=config.leader_priority,
         replace_lost=config.replace_lost,
         http=config.advertise_http,
         version=__version__,

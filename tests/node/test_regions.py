@@ -58,8 +58,11 @@ class Regions:
 @pytest.mark.long
 @pytest.mark.parametrize(("setting_ms", "is_stable"), [(0, False), (ROUND_TRIP_MS, True)])
 def test_stalls_cause_no_election(make: Make, setting_ms: int, is_stable: bool) -> None:
+    """The followers are in one region, so that their election would be over before the stall."""
     regions = Regions(make, setting_ms)
     nodes = regions.nodes
+    for ends in itertools.permutations("bc"):
+        nodes.slow_down(*ends, mbit_per_s=1_000, ms=2)
     term, were_healthy = nodes["a"].engine.term, []
     for number in range(10):
         regions.stall("a", 0.6)
@@ -71,6 +74,7 @@ def test_stalls_cause_no_election(make: Make, setting_ms: int, is_stable: bool) 
     assert (nodes["a"].engine.term == term) == is_stable
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("setting_ms", "succeeds"), [(0, False), (ROUND_TRIP_MS, True)])
 def test_transfers_succeed(make: Make, setting_ms: int, succeeds: bool) -> None:
     regions = Regions(make, setting_ms)

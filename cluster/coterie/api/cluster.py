@@ -97,12 +97,12 @@ class NodeView(msgspec.Struct, frozen=True):
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
-    `expired_certificates` names their settings. `round_trip_ms` is its setting, and
-    `measured_round_trip_ms` the longest round trip from it to a voter. These and `storage` are as last reported.
+    `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
+    `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported.
     """
 
     newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("expired_certificates", "round_trip_ms", "measured_round_trip_ms"), 2
+        ("expired_certificates", "round_trip_ms", "measured_round_trip_ms", "leader_priority"), 2
     )
 
     id: str
@@ -127,6 +127,7 @@ class NodeView(msgspec.Struct, frozen=True):
     expired_certificates: list[str]
     round_trip_ms: int | None
     measured_round_trip_ms: int | None
+    leader_priority: int | None
 
 
 class ClusterView(msgspec.Struct, frozen=True):

@@ -259,6 +259,9 @@ class Config:
         0,
         "longest round trip between nodes in different regions; the timeouts follow from it",
     )
+    leader_priority: int = setting(
+        count(0, 1_000), 0, "a leader hands over to a healthy voter with a higher priority"
+    )
     heartbeat_ms: int = setting(
         duration_ms(10, 10_000), 100, "interval between the leader's heartbeats"
     )

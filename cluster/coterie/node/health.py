@@ -118,6 +118,7 @@ class Health:
             backup_at_ms=self._replica.backup_at_ms,
             access=self._settings.access,
             expired_certificates=self.expired_certificates,
+            leader_priority=self._settings.leader_priority,
             round_trip_ms=round(self._settings.round_trip * 1000),
             measured_round_trip_ms=self._measured_round_trip_ms,
         )
@@ -226,6 +227,8 @@ class Health:
             measured_round_trip_ms=self._measured_round_trip_ms,
             sent_ms=int(now * 1000),
             echoes_ms=self._peers.echoes_ms(now),
+            leader_priority=settings.leader_priority,
+            is_ready=self._why_not_ready(now) is None,
         )
 
     def on_status(self, peer: str, status: Status, now: float) -> None:

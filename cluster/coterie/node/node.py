@@ -362,6 +362,7 @@ class Node:
         # Its data folder can be exchanged now, and this node may be restarted before it is back.
         self._store_at = self._status_at = self._clock()
         self.wall_clock.forget(peer)
+        self._transfers.on_disconnected(peer)
         self.engine.disconnected(peer)
 
     def receive(self, sender: PeerHello, frame: bytes) -> None:
@@ -517,7 +518,7 @@ class Node:
         self._upgrades.check_not_left_behind()
         self._status_at = now + self.settings.status_every
         self.health.measure(now)
-        self._transfers.check_disk(now, leads=self.replica.cluster_clock.leads)
+        self._transfers.choose_leader(now, leads=self.replica.cluster_clock.leads)
         admission.committed = max(admission.committed, positions.last_committed(engine))
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)

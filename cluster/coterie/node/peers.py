@@ -31,7 +31,7 @@ class NodeStatus:
     it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
     removed when this one is a voter.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
-    not_connected_to, round_trip_ms, measured_round_trip_ms: see `Status`.
+    not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority: see `Status`.
     """
 
     id: str
@@ -58,6 +58,7 @@ class NodeStatus:
     not_connected_to: tuple[str, ...] = ()
     round_trip_ms: int | None = None
     measured_round_trip_ms: int | None = None
+    leader_priority: int | None = None
 
 
 class RoundTrips(Protocol):
@@ -226,12 +227,14 @@ class Peers:
         kept = (self._received[peer].round_trips_ms for peer in self._connected if peer in among)
         return max((min(some) for some in kept if len(some) == _ROUND_TRIPS_KEPT), default=None)
 
-    def sync_times(self) -> dict[str, float]:
-        """Return the average duration of the disk syncs of each connected peer, in seconds."""
+    def current(self, now: float) -> dict[str, Status]:
+        """Return the status of each connected peer that has reported recently."""
         return {
-            peer: received.status.sync_us / 1e6
+            peer: received.status
             for peer, received in self._received.items()
-            if received.status is not None and peer in self._connected
+            if received.status is not None
+            and peer in self._connected
+            and now - received.status_at < 2 * self._fresh_for
         }
 
     def reports(self, now: float, members_index: int) -> dict[str, Report]:
@@ -313,4 +316,5 @@ class Peers:
             not_connected_to=() if status is None else status.not_connected_to,
             round_trip_ms=None if status is None else status.round_trip_ms,
             measured_round_trip_ms=None if status is None else status.measured_round_trip_ms,
+            leader_priority=None if status is None else status.leader_priority,
         )

@@ -39,6 +39,8 @@ class NodeSettings:
             the new one for this time; None: only on request.
         slow_disk_after: a leader whose disk is much slower than that of a follower hands over after
             this time.
+        leader_priority: a leader hands over to a voter with a higher one.
+        priority_after: that voter must have been healthy for this time.
     """
 
     node: str
@@ -66,6 +68,8 @@ class NodeSettings:
     newest_level: int = levels.LEVEL
     finish_upgrade_after: float | None = None
     slow_disk_after: float = 10.0
+    leader_priority: int = 0
+    priority_after: float = 10.0
 
     def after(self, seconds: float, *, round_trips: int) -> float:
         """Return a timeout that is `seconds` in one data centre, and grows by some round trips."""

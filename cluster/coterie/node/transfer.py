@@ -1,4 +1,4 @@
-"""Leadership transfers: at the request of an operator, and away from a slow disk.
+"""Leadership transfers: at the request of an operator, away from a slow disk, and to a higher priority.
 
 Every round of a leader waits for its own disk, so a slow one delays all writes, even if a majority of
 the other nodes has stored them.
@@ -7,7 +7,7 @@ the other nodes has stored them.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.errors import CoterieError, NoLeader, Refused, Timeout
@@ -15,7 +15,7 @@ from coterie.node.peers import Peers, Send
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed, ignore_reply
 from coterie.node.settings import Counters, NodeSettings
 from coterie.replication.engine import Engine
-from coterie.wire.frames import TransferRequest, TransferResponse
+from coterie.wire.frames import Status, TransferRequest, TransferResponse
 
 logger = logging.getLogger(__name__)
 
@@ -27,6 +27,11 @@ disk would have to be slower by the same factor."""
 
 # A single stalled sync counts as no more than this.
 _INTERVAL_S_MAX: Final = 1.0
+
+PRIORITY_DOUBLINGS_MAX: Final = 6
+"""So often the wait for a voter with a higher priority doubles: from 10 s to about 10 minutes."""
+PRIORITY_FORGET_S: Final = 1_800.0
+"""After this time without a transfer to that voter, the wait is short again."""
 
 _DETAILS: Final = {
     "no_candidate": "no node is connected, running and sufficiently up to date to take over",
@@ -57,6 +62,8 @@ class Transfers:
         self.sync_times = SyncTimes(settings.slow_disk_after)
         # For the response of the leader, and for the election of the next one.
         self._timeout_s = settings.after(3.0, round_trips=8)
+        self._priority = settings.leader_priority
+        self._priorities = Priorities(settings.priority_after)
         self._lag_max = settings.engine.transfer_lag_max
         self._engine = engine
         self._peers = peers
@@ -119,6 +126,10 @@ class Transfers:
         for on_reply, _ in handed_over:
             on_reply(RequestAnswered(None, self._engine.applied_index))
 
+    def on_disconnected(self, peer: str) -> None:
+        """A peer whose connection was closed has not been healthy all the time."""
+        self._priorities.forget_candidate(peer)
+
     def sweep(self, now: float) -> None:
         """Fail transfers that take too long."""
         for request_id, (on_reply, deadline) in list(self._forwarded.items()):
@@ -131,22 +142,42 @@ class Transfers:
             for on_reply, _ in late:
                 on_reply(RequestFailed(Timeout("no new leader was found in time")))
 
-    def check_disk(self, now: float, *, leads: bool) -> None:
-        """Measure the syncs. A leader hands over to a follower whose disk is much faster."""
+    def choose_leader(self, now: float, *, leads: bool) -> None:
+        """Measure the syncs. A leader hands over to a voter with a much faster disk or a higher priority."""
         interval_s = self.sync_times.measure(now, self._counters.syncs, self._counters.sync_seconds)
         if not leads:
+            self._priorities.choose({}, now)
             return
-        peers = {
-            peer: sync_s
-            for peer, sync_s in self._peers.sync_times().items()
+        voters = {
+            peer: status
+            for peer, status in self._peers.current(now).items()
             if peer in self._voters() and (self._engine.lag_of(peer) or 0) <= self._lag_max
         }
-        to = self.sync_times.faster_peer(interval_s, peers)
-        if to is not None:
+        syncs_s = {peer: status.sync_us / 1e6 for peer, status in voters.items()}
+        if to := self.sync_times.faster_peer(interval_s, syncs_s):
             fields = {"to": to, "sync_ms": int(self.sync_times.mean_s * 1000)}
-            fields |= {"its_sync_ms": int(peers[to] * 1000), "term": self._engine.term}
+            fields |= {"its_sync_ms": int(syncs_s[to] * 1000), "term": self._engine.term}
             logger.warning("slow disk: transferring leadership", extra=fields)
             self._begin(to, ignore_reply)
+        elif to := self._priorities.choose(self._preferred(voters, syncs_s), now):
+            fields = {"to": to, "term": self._engine.term}
+            logger.info("higher priority: transferring leadership", extra=fields)
+            self._begin(to, ignore_reply)
+
+    def _preferred(
+        self, voters: Mapping[str, Status], syncs_s: Mapping[str, float]
+    ) -> dict[str, int]:
+        """Return the priorities of the voters that have a higher one, and would lead as well as this node."""
+        all_syncs_s = [self.sync_times.mean_s, *syncs_s.values()]
+        return {
+            peer: status.leader_priority
+            for peer, status in voters.items()
+            if status.leader_priority > self._priority
+            and status.is_ready
+            and voters.keys().isdisjoint(status.not_connected_to)
+            # It would hand over again.
+            and not _is_slow(syncs_s[peer], all_syncs_s)
+        }
 
     def _voters(self) -> tuple[str, ...]:
         members = self._engine.members
@@ -167,6 +198,12 @@ def _refusal(code: str) -> CoterieError:
     error = Refused(detail, code=code, status=409, reason={})
     error.retryable = True
     return error
+
+
+def _is_slow(sync_s: float, others_s: Iterable[float]) -> bool:
+    """Return whether a disk is too slow for a leader, compared with others; 0 is an unknown duration."""
+    known_s = [other_s for other_s in others_s if other_s > 0]
+    return bool(known_s) and sync_s >= max(SLOW_SYNC_S, SLOWER_BY * min(known_s))
 
 
 class SyncTimes:
@@ -206,12 +243,57 @@ class SyncTimes:
             interval_s: returned by `measure`.
             peers: average duration of syncs of the followers that can take over; 0 if unknown.
         """
-        known = [(mean_s, name) for name, mean_s in peers.items() if mean_s > 0]
-        if not known or self.mean_s < max(SLOW_SYNC_S, SLOWER_BY * min(known)[0]):
+        if not _is_slow(self.mean_s, peers.values()):
             self._slow_s = 0.0
             return None
         self._slow_s += interval_s
         if self._slow_s < self._slow_for:
             return None
         self._slow_s = 0.0
-        return min(known)[1]
+        return min((mean_s, name) for name, mean_s in peers.items() if mean_s > 0)[1]
+
+
+class Priorities:
+    """Decides when a leader hands over to a voter with a higher priority.
+
+    Each transfer pauses the writes. So the wait for a voter doubles with each attempt, whether the transfer
+    has failed or the voter has lost the leadership again.
+
+    Args:
+        wait_s: how long a voter must have been a candidate before the first attempt.
+    """
+
+    def __init__(self, wait_s: float) -> None:
+        self._wait_s = wait_s
+        # By candidate: the time of the transfer.
+        self._due_at: dict[str, float] = {}
+        # By voter: the number of recent attempts, and the time of the last one.
+        self._attempts: dict[str, tuple[int, float]] = {}
+
+    def forget_candidate(self, name: str) -> None:
+        """Begin the wait for a voter again."""
+        self._due_at.pop(name, None)
+
+    def choose(self, candidates: Mapping[str, int], now: float) -> str | None:
+        """Return the voter to hand over to now, if there is one, and count the attempt.
+
+        Args:
+            candidates: the priorities of the voters that should lead instead of this node. The wait for
+                all others begins again.
+        """
+        self._due_at = {
+            name: self._due_at.get(name)
+            or now + self._wait_s * 2 ** self._recent_attempts(name, now)
+            for name in candidates
+        }
+        due = [name for name, at in self._due_at.items() if at <= now]
+        if not due:
+            return None
+        to = max(due, key=candidates.__getitem__)
+        del self._due_at[to]
+        self._attempts[to] = self._recent_attempts(to, now) + 1, now
+        return to
+
+    def _recent_attempts(self, name: str, now: float) -> int:
+        count, at = self._attempts.get(name, (0, now))
+        return min(count, PRIORITY_DOUBLINGS_MAX) if now - at < PRIORITY_FORGET_S else 0

@@ -212,7 +212,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
     send. memory_max: its memory limit in bytes; 0 if unknown. round_trip_ms: its setting.
     measured_round_trip_ms: the longest one to a voter. sent_ms: its monotonic clock. echoes_ms: by peer, the
-    last `sent_ms` of that peer plus the time since it arrived.
+    last `sent_ms` of that peer plus the time since it arrived. leader_priority: its setting. is_ready: it
+    serves requests.
     """
 
     boot: Count
@@ -243,6 +244,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     measured_round_trip_ms: Count | None = None
     sent_ms: Count | None = None
     echoes_ms: Annotated[dict[NodeName, Count], msgspec.Meta(max_length=64)] = {}
+    leader_priority: Count = 0
+    is_ready: bool = False
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

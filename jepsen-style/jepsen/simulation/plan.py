@@ -96,6 +96,7 @@ class Plan:
         slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
             ends in one step, so only the rules for all workloads are checked.
         principals: requests have a principal, which depends on their node.
+        priorities: each start of a node has a random `leader_priority`.
     """
 
     seed: int
@@ -125,6 +126,7 @@ class Plan:
     slow_ends: bool = False
     faults_while_founding: bool = False
     principals: bool = False
+    priorities: bool = False
 
     def describe(self) -> str:
         """Return a summary for the head of the trace."""
@@ -135,6 +137,7 @@ class Plan:
             f"compaction every {self.snapshot_entries}, queue of {self.queue}, "
             f"lulls of {self.lull_us // SECOND} s, {self.clients} clients, {self.workload}"
             f"{', two versions' if self.versions else ''}"
+            f"{', leader priorities' if self.priorities else ''}"
         )
 
 
@@ -401,4 +404,6 @@ def make_plan(
         slow_ends=fixed.slow_ends or (workload == HANDLES and rng.random() < 0.3),
         faults_while_founding=spares > 0 and rng.random() < 0.2,
         principals=seed % 3 == 1,
+        # The laws expect that only faults change the leader.
+        priorities=seed % 4 == 2 and not fixed.laws,
     )

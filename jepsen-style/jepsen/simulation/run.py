@@ -117,6 +117,7 @@ def _settings(host: Host) -> NodeSettings:
     """Return settings with small segments and chunks, for frequent rotations and transfers."""
     plan = host.world.plan
     entries = plan.snapshot_entries
+    rng = random.Random(f"{plan.seed}/priority {host.name} {host.boot}")
     return NodeSettings(
         node=host.name,
         peers=host.named_peers,
@@ -127,6 +128,8 @@ def _settings(host: Host) -> NodeSettings:
         queue_requests_max=plan.queue,
         forward_bytes_max=plan.append_bytes_max // 64,
         slow_disk_after=1.0,
+        leader_priority=rng.randrange(3) if plan.priorities else 0,
+        priority_after=0.5,
         access=plan.principals,
         memory_max=1 << 30,
         engine=EngineSettings(

@@ -166,6 +166,13 @@ class TestCommand:
             "last backup: none since the nodes started",
         ]
 
+    async def test_priorities_are_shown(self) -> None:
+        async with ProxiedNode() as server:
+            nodes = [node("n1", leader_priority=2), node("n2", leader_priority=0), node("n3")]
+            server.cluster = view(nodes=nodes, voters=["n1", "n2", "n3"], failures_tolerated=1)
+            code, out, _ = await finish("status", "--endpoints", server.endpoint)
+        assert (code, out.splitlines()[-1]) == (0, "leader priority: n1 has 2")
+
     @pytest.mark.long
     async def test_two_clusters_are_an_error(self) -> None:
         """Also for the doctor. Each of them is healthy."""

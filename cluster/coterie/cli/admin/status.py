@@ -320,7 +320,7 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
 
 
 def _summary(best: ClusterView) -> list[str]:
-    """Return lines about the voters and the last backup; none if the node does not know them."""
+    """Return lines about the voters, the last backup and priorities; none if the node does not know them."""
     voters, tolerated = len(best.voters), best.failures_tolerated or 0
     if not voters:
         return []
@@ -328,7 +328,10 @@ def _summary(best: ClusterView) -> list[str]:
     if at_ms := max(node.backup_at_ms or 0 for node in best.nodes):
         backup = f"{roughly(max(0, wall_ms() - at_ms))} ago"
     failures = f"{tolerated} failures" if tolerated > 1 else f"{tolerated or 'no'} failure"
-    return [
+    lines = [
         f"{voters} voter{'s' * (voters > 1)}, tolerates {failures}; cluster id {best.cluster_id}",
         f"last backup: {backup}",
     ]
+    if priorities := [f"{n.id} has {n.leader_priority}" for n in best.nodes if n.leader_priority]:
+        lines.append(f"leader priority: {', '.join(priorities)}")
+    return lines

@@ -30,7 +30,11 @@ RETRY_S_MAX = 2.0
 def command(
     to: str | None, timeout_ms: int, endpoints: tuple[str, ...], output: str | None
 ) -> None:
-    """Transfer leadership to another node, for example before maintenance."""
+    """Transfer leadership to another node, for example before maintenance.
+
+    If a healthy voter has a higher `leader_priority` than the new leader, it takes over after 10 s or more.
+    To prevent this, stop or demote it.
+    """
     client = blocking_client(endpoints, timeout_ms)
     request = operations.transfer_leadership(to=to or None)
     end_s = time.monotonic() + RETRY_S_MAX

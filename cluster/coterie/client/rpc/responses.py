@@ -915,8 +915,8 @@ class NodeView(Result, frozen=True, kw_only=True):
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
-    `expired_certificates` names their settings. `round_trip_ms` is its setting, and
-    `measured_round_trip_ms` the longest round trip from it to a voter. These and `storage` are as last reported.
+    `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
+    `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported.
     """
 
     id: str
@@ -941,6 +941,7 @@ class NodeView(Result, frozen=True, kw_only=True):
     expired_certificates: list[str] = []
     round_trip_ms: int | None = None
     measured_round_trip_ms: int | None = None
+    leader_priority: int | None = None
 
 
 class ClusterView(Result, frozen=True, kw_only=True):
