@@ -83,3 +83,18 @@ def test_a_node_does_not_get_the_address_of_another_one() -> None:
     assert changed(THREE, "update", "n3", address="x:1").nodes["n3"] == Member("x:1", "disk n3")
     with pytest.raises(Refused, match='"n1" is at n1:1'):
         changed(THREE, "update", "n3", address="n1:1")
+
+
+def test_a_replaced_learner_stays_a_learner() -> None:
+    """Otherwise, `replace_lost` would add a voter whenever a learner loses its disk."""
+    members = changed(changed(THREE, "demote", "n3"), "replace", "n3")
+    disks = {"n3": "new disk"}
+    (members,) = next_steps(members, disks)
+    assert (members.voters, list(next_steps(members, disks))) == (("n1", "n2"), [])
+
+
+def test_a_learner_is_replaced_by_another_learner() -> None:
+    members = changed(changed(THREE, "demote", "n3"), "replace", "n3", by="n4", address="n4:1")
+    while steps := list(next_steps(members, {"n4": "disk n4"})):
+        (members,) = steps
+    assert (members.voters, list(members.nodes)) == (("n1", "n2"), ["n1", "n2", "n4"])

@@ -51,8 +51,8 @@ def test_a_manual_transfer_to_a_lower_priority_is_temporary(make: Make) -> None:
 
 
 def diverge(nodes: Nodes) -> None:
-    nodes["b"].machine.tokens.last += 1
     session = nodes.session("a")
+    nodes["b"].machine.tokens.last += 1
     for _ in range(10):
         nodes.answer(nodes.submit("a", KeepAlive(session)))
     nodes.until(lambda: nodes["b"].replica.digests.is_diverged)

@@ -67,7 +67,10 @@ class AddMember(Body, frozen=True):
 
 
 class ReplaceMember(Body, frozen=True):
-    """Replace a node that has lost its data, by itself or by the new node `by` at `address`."""
+    """Replace a node that has lost its data, by itself or by the new node `by` at `address`.
+
+    The replacement of a learner is a learner.
+    """
 
     by: str | None = None
     address: str | None = None

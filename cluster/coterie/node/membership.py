@@ -48,9 +48,13 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         return _added(members, request, starts)
     if member is None:
         raise _not_found(name, members)
+    # The replacement of a learner is a learner.
+    votes = member.is_voter or member.promote
     if request.action == "replace" and request.by not in (None, name):
         assert request.by is not None
-        added = msgspec.structs.replace(request, action="add", name=request.by, by=name)
+        added = msgspec.structs.replace(
+            request, action="add", name=request.by, by=name, voter=votes
+        )
         return _added(members, added, starts)
     if request.action == "update":
         for other, known in members.nodes.items():
@@ -73,7 +77,7 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
     if request.action == "replace" and not member.identity:
         return members  # It is already waiting for a new data folder.
     if request.action == "replace":
-        fresh = Member(request.address or member.address, "", is_voter=False, promote=True)
+        fresh = Member(request.address or member.address, "", is_voter=False, promote=votes)
         return _joined(_without(members, name), name, fresh, starts)
     is_voter = request.action == "promote"
     if is_voter and not member.is_voter:
@@ -97,7 +101,9 @@ def next_steps(members: Members, identities: Mapping[str, str]) -> Iterator[Memb
         elif member.promote and member.identity:
             voter = msgspec.structs.replace(member, is_voter=True, promote=False)
             yield _with(members, name, voter)
-        elif member.is_voter and member.replaces is not None:
+        elif member.replaces is not None and (
+            member.is_voter or (member.identity and member.replaces not in members.voters)
+        ):
             if member.replaces in members.nodes:
                 yield _without(members, member.replaces)
             else:

@@ -252,7 +252,7 @@ def _replace(world: World, rng: random.Random, host: Host) -> Nemesis:
         members = world.committed_members()
         member = None if members is None else members.nodes.get(host.name)
         if members is not None and (member is None or member.identity == host.identity):
-            if member is None or member.is_voter:
+            if member is None or not member.promote:
                 break
         elif member is not None and member.identity:
             _ask_for(world, rng, "replace", host.name)

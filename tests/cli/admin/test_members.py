@@ -68,7 +68,7 @@ async def test_the_command_does_not_wait_forever() -> None:
     async with ProxiedNode() as server:
         server.cluster = view(nodes=[member("n1"), member("n4", member="joining")])
         code, _, err = await run(server, "replace", "n4", "--wait", "10ms")
-        assert (code, "n4 is not a voter yet" in err, paths(server)) == (1, True, [])
+        assert (code, "n4 is not a voter or learner yet" in err, paths(server)) == (1, True, [])
 
 
 async def test_other_changes() -> None:

@@ -59,6 +59,9 @@ async def test_show_the_cluster(api: Api) -> None:
                 "backup_at_ms": None,
                 "access": None,
                 "expired_certificates": [],
+                "round_trip_ms": None,
+                "measured_round_trip_ms": None,
+                "leader_priority": None,
             }
         ],
     }

@@ -44,6 +44,7 @@ Exit codes: see coterie --help
 """
 
 POLL_S: Final = 0.5
+_COMPLETE: Final = ("voter", "learner")
 
 wait_option = setting(
     "--wait wait_ms",
@@ -63,7 +64,7 @@ def command(
     """Show the nodes of the cluster, or change them while it runs.
 
     A new node first receives the log, and then becomes a voter. Voters elect the leader and store each
-    write; a majority of them must run. A learner only receives the log.
+    write; a majority of them must run. A learner receives the log and serves clients, but does not vote.
     """
     if context.invoked_subcommand is not None:
         # Its options have the ones given here as defaults.
@@ -88,7 +89,9 @@ def command(
 @command.command("add")
 @click.argument("name")
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--learner", is_flag=True, help="Only send it the log; it does not become a voter.")
+@click.option(
+    "--learner", is_flag=True, help="Keep it a learner: it serves clients, but does not vote."
+)
 @click.option("--replaces", metavar="NODE", help="Remove this node when the new one is a voter.")
 @wait_option
 @_options
@@ -108,7 +111,7 @@ def add(
     members = _Members(endpoints, timeout_ms)
     body = {"name": name, "address": address, "voter": not learner}
     members.change(operations.add_member(**body, replaces=replaces or None))
-    members.wait(name, "learner" if learner else "voter", wait_ms)
+    members.wait(name, ("learner" if learner else "voter",), wait_ms)
 
 
 @command.command("remove")
@@ -143,7 +146,7 @@ def promote(name: str, wait_ms: int, timeout_ms: int, endpoints: tuple[str, ...]
     """Make a learner a voter."""
     members = _Members(endpoints, timeout_ms)
     members.change(operations.promote_member(name))
-    members.wait(name, "voter", wait_ms)
+    members.wait(name, ("voter",), wait_ms)
 
 
 @command.command("demote")
@@ -174,11 +177,11 @@ def replace(
 ) -> None:
     """Replace a node that has lost its data.
 
-    The command waits until the new node is a voter.
+    The command waits until the new node is a voter. The replacement of a learner is a learner.
     """
     members = _Members(endpoints, timeout_ms)
     node = members.node(name)
-    if by is None and node is not None and node.connected and node.member == "voter":
+    if by is None and node is not None and node.connected and node.member in _COMPLETE:
         exit_with(
             exits.REFUSED,
             f"{name} runs and has its data; to give it an empty data folder, stop it first; to use "
@@ -187,7 +190,7 @@ def replace(
     if by is not None or node is None or node.member != "joining":
         body = {} if by is None else {"by": by[0], "address": by[1]}
         members.change(operations.replace_member(name, **body))
-    members.wait(name if by is None else by[0], "voter", wait_ms)
+    members.wait(name if by is None else by[0], _COMPLETE, wait_ms)
 
 
 class _Members:
@@ -219,16 +222,16 @@ class _Members:
                 if not (may_be_missing and error.code == "node_not_found"):
                     raise
 
-    def wait(self, name: str, wanted: str, wait_ms: int) -> None:
-        """Wait until a node is a voter or learner with the log; exit if it takes too long."""
+    def wait(self, name: str, wanted: tuple[str, ...], wait_ms: int) -> None:
+        """Wait until a node is connected and has one of these roles; exit if it takes too long."""
         deadline_s, shown = time.monotonic() + wait_ms / 1_000, ""
         while True:
             state = self.state()
             node = next((node for node in state.nodes if node.id == name), None)
             if node is None:
                 exit_with(exits.REFUSED, f"{name} was removed by another command")
-            if node.connected and node.member == wanted and node.replaces is None:
-                click.echo(f"{name} is a {wanted}")
+            if node.connected and node.member in wanted and node.replaces is None:
+                click.echo(f"{name} is a {node.member}")
                 return
             progress = _progress(state, node)
             if progress != shown:
@@ -237,7 +240,7 @@ class _Members:
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.DONE if wait_ms == 0 else exits.REFUSED,
-                    f"{name} is not a {wanted} yet; this continues without this command",
+                    f"{name} is not a {' or '.join(wanted)} yet; this continues without this command",
                 )
             time.sleep(POLL_S)
 
