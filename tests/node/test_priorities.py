@@ -52,7 +52,7 @@ def test_a_manual_transfer_to_a_lower_priority_is_temporary(make: Make) -> None:
 
 def diverge(nodes: Nodes) -> None:
     session = nodes.session("a")
-    nodes["b"].machine.tokens.last += 1
+    nodes["b"].machine.tokens.last += 1_000
     for _ in range(10):
         nodes.answer(nodes.submit("a", KeepAlive(session)))
     nodes.until(lambda: nodes["b"].replica.digests.is_diverged)

@@ -545,7 +545,7 @@ class TestEnd:
         with urllib.request.urlopen(f"{coterie.url}/openapi.json") as response:
             assert "/v1/locks/{name}/acquire" in json.load(response)["paths"]
         with urllib.request.urlopen(f"{coterie.url}/readyz") as response:
-            assert json.load(response) == {"ready": True}
+            assert json.load(response)["ready"] is True
 
 
 def _ignore(job: Job) -> None:

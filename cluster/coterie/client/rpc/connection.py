@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import random
 import ssl
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
@@ -20,7 +21,7 @@ import msgspec
 from yarl import URL
 
 from coterie.client.refusals import GrantEnded, IdempotencyKeyReused
-from coterie.client.rpc import operations
+from coterie.client.rpc import balancer, operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
@@ -95,6 +96,7 @@ class Connection:
         self._timeout_ms = timeout_ms
         self.clock = clock
         self.unnamed_until_ms = 0
+        self._balancer = balancer.Balancer(clock(), random.Random())
         self._pid = os.getpid()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._leases: weakref.WeakSet[ClusterLease] = weakref.WeakSet()
@@ -147,7 +149,10 @@ class Connection:
             await self._compare_endpoints()
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)
         limit_ms = self._timeout_ms if timeout_ms is None else timeout_ms
-        deadline_ms = self.clock() + limit_ms + request.wait_ms + request.later_ms
+        began_ms = self.clock()
+        deadline_ms = began_ms + limit_ms + request.wait_ms + request.later_ms
+        if self._balancer.count_call(began_ms) and self._endpoints.others and not self._closing:
+            self.until_closed(self._balance())
         is_repeated = False
         while True:
             if not self._endpoints.has_answered and not request.may_overlap:
@@ -347,6 +352,30 @@ class Connection:
                     operations.get_liveness(), timeout_ms=self._policy.connect_ms, policy=once
                 )
 
+    async def _balance(self) -> None:
+        """Move to another node if it has less load; requests in progress stay where they are."""
+        endpoints, calls = self._endpoints, self._balancer.calls
+        here, there = endpoints.current, self._balancer.pick(endpoints.others)
+        loads = await asyncio.gather(self._load_of(here), self._load_of(there))
+        own_calls = self._balancer.calls - calls
+        if self._balancer.should_move(*loads, own_calls) and endpoints.current == here:
+            endpoints.current = there
+
+    async def _load_of(self, url: str) -> balancer.Load | None:
+        async def requests(*, is_last: bool) -> int | None:
+            path = operations.get_readiness.path
+            probe = self._endpoints.probe(url, path, self.clock(), is_last=is_last)
+            results = await self._transport().send_all([probe])
+            return balancer.requests_in(results[url], self._endpoints.cluster.id)
+
+        before = await requests(is_last=False)
+        await asyncio.sleep(balancer.MEASURE_S)
+        began_ms = self.clock()
+        after = await requests(is_last=True)
+        if before is None or after is None or after < before:
+            return None
+        return balancer.Load(after - before, self.clock() - began_ms)
+
     # Tasks and resources.
 
     def in_background(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -387,6 +416,8 @@ class Connection:
             self._own_transport, self._background, self._closing = None, set(), None
             self._leases, self._comparison = weakref.WeakSet(), None
             self._until_closed = set()
+            # Otherwise, all children would make the same choices.
+            self._balancer = balancer.Balancer(self.clock(), random.Random())
             self._pid = os.getpid()
 
     def _transport(self) -> Transport:

@@ -62,6 +62,11 @@ class Request(msgspec.Struct, frozen=True):
         return self.method in {"GET", "HEAD"}
 
     @property
+    def is_stale(self) -> bool:
+        """Whether it is a read of the state of one node."""
+        return "consistency=stale" in self.path
+
+    @property
     def may_repeat(self) -> bool:
         """Whether it can be repeated if an earlier attempt may have taken effect."""
         return self.key is not None or self.is_repeatable or self.is_read

@@ -193,16 +193,18 @@ def parse_endpoints(text: str, *, is_secure: bool = False) -> tuple[str, ...]:
 class Endpoints:
     """The nodes of a client, and the current one.
 
-    The client stays with a node until it fails. This uses the node's caches, and lets the client read its
-    own writes even with stale reads. All calls of a client share this object.
+    The client stays with a node until it fails, or until another one has less load (`balancer.py`). All calls
+    of a client share this object.
 
     Attributes:
         current: the current node.
+        freshest: the node that has responded with the highest log position. Stale reads go there, so that the
+            client reads its own writes after a move.
         has_answered: the current node has responded since it became the current one.
         cluster: the cluster of the nodes.
     """
 
-    __slots__ = ("_typical_ms", "_urls", "cluster", "current", "has_answered")
+    __slots__ = ("_index", "_typical_ms", "_urls", "cluster", "current", "freshest", "has_answered")
 
     def __init__(self, urls: Iterable[str]):
         self._urls = tuple(urls)
@@ -210,17 +212,30 @@ class Endpoints:
         self.has_answered = False
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
-        self.current = self._urls[0]
+        self.current = self.freshest = self._urls[0]
+        self._index = 0
         self.cluster = KnownCluster(len(self._urls))
 
     def __len__(self) -> int:
         return len(self._urls)
+
+    @property
+    def others(self) -> list[str]:
+        """All nodes except the current one."""
+        return [url for url in self._urls if url != self.current]
 
     def failed(self, url: str) -> None:
         """Continue with the next node, unless another call already has."""
         if url == self.current:
             self.current = self.next((url,)) or url
             self.has_answered = False
+        if url == self.freshest:
+            self.freshest, self._index = self.current, 0
+
+    def note_index(self, url: str, index: int | None) -> None:
+        """Note the log position in a response."""
+        if index is not None and index >= self._index:
+            self.freshest, self._index = url, index
 
     def answered(self, url: str, slower: Container[str], took_ms: int | None) -> None:
         """Make a node the current one if the current one is slower.
@@ -232,6 +247,8 @@ class Endpoints:
         """
         if self.current in slower:
             self.current = url
+        if self.freshest in slower:
+            self.freshest, self._index = url, 0
         self.has_answered |= url == self.current
         if took_ms is not None:
             self._typical_ms += (took_ms - self._typical_ms) / (4 if self._typical_ms else 1)
@@ -247,25 +264,19 @@ class Endpoints:
         order = (*self._urls[at:], *self._urls[:at])
         return next((url for url in order if url not in asked), None)
 
+    def probe(self, url: str, path: str, now_ms: int, *, is_last: bool = True) -> Send:
+        """Return a request for a health check of a node.
+
+        Args:
+            is_last: close the connection; most of them would never be used again.
+        """
+        limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
+        headers = {"Connection": "close"} if is_last else {}
+        return Send(url, "GET", path, headers, None, limit_ms, limit_ms, now_ms, None)
+
     def probes(self, now_ms: int) -> list[Send]:
         """Return the requests for `compare`, to be sent at the same time."""
-        limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
-        # Most of these connections would never be used again.
-        headers = {"Connection": "close"}
-        return [
-            Send(
-                url,
-                "GET",
-                operations.get_liveness.path,
-                headers,
-                None,
-                limit_ms,
-                limit_ms,
-                now_ms,
-                None,
-            )
-            for url in self._urls
-        ]
+        return [self.probe(url, operations.get_liveness.path, now_ms) for url in self._urls]
 
     def compare(self, results: Mapping[str, object]) -> str | None:
         """Compare the clusters of the nodes; see `KnownCluster.compare`.
@@ -317,7 +328,10 @@ class Call:
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
         self._wait_ends_ms = now_ms + self._request.wait_ms + self._request.later_ms
-        return self._send(self._endpoints.current, now_ms)
+        endpoints = self._endpoints
+        return self._send(
+            endpoints.freshest if self._request.is_stale else endpoints.current, now_ms
+        )
 
     def resumed(self, now_ms: int) -> Step:
         """Return the next step if no attempt has ended within `pause_ms`."""
@@ -395,6 +409,8 @@ class Call:
             return self._retry(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
         took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
         self._endpoints.answered(sent.endpoint, self._in_progress, took_ms)
+        index = _number(headers, "Coterie-Index")
+        self._endpoints.note_index(sent.endpoint, index)
         first_sent_ms = sent.sent_ms
         if self._attempts > 1:
             in_progress_ms = (other.sent_ms for other in self._in_progress.values())
@@ -403,7 +419,7 @@ class Call:
             Response(
                 status=status,
                 body=ResponseBody(decoded),
-                index=_number(headers, "Coterie-Index"),
+                index=index,
                 endpoint=sent.endpoint,
                 first_sent_ms=first_sent_ms,
                 last_sent_ms=sent.sent_ms,

@@ -22,14 +22,16 @@ async def live(_node: NodeApi, _request: ParsedRequest) -> Response:
 
 
 async def ready(node: NodeApi, _request: ParsedRequest) -> Response:
-    """Return whether this node can serve requests.
+    """Return whether this node can serve requests, and how many it has had.
 
     Raises:
         Problem: it cannot, with the reason.
     """
     status = node.status()
     if status.ready:
-        return _READY
+        counters = node.counters
+        requests = counters.reads + counters.commands_forwarded + counters.commands_sealed
+        return Response(200, Readiness(requests=requests))
     raise Problem("not_ready", status.why_not_ready or "the node is not ready yet")
 
 
@@ -110,4 +112,3 @@ class _Documents:
 _DOCUMENTS = _Documents()
 
 _LIVE = Response(200, Liveness())
-_READY = Response(200, Readiness())
