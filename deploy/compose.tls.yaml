@@ -16,7 +16,7 @@ services:
     command:
       - |
         test -e ca.key || coterie certs ca --dir .
-        for node in n1 n2 n3; do coterie certs node $$node --host $$node --dir .; done
+        for node in n1 n2 n3 n4 n5; do coterie certs node $$node --host $$node --dir .; done
     # The working directory, which the user of the image can write to.
     volumes: ["certs:/var/lib/coterie"]
     read_only: true
@@ -50,10 +50,30 @@ services:
       COTERIE_HTTP_TLS_CERT: /certs/n3.pem
       COTERIE_HTTP_TLS_KEY: /certs/n3.key
 
-  init:
+  n4:
+    <<: *node
+    environment:
+      COTERIE_TLS_CA: /certs/ca.pem
+      COTERIE_TLS_CERT: /certs/n4.pem
+      COTERIE_TLS_KEY: /certs/n4.key
+      COTERIE_HTTP_TLS_CERT: /certs/n4.pem
+      COTERIE_HTTP_TLS_KEY: /certs/n4.key
+
+  n5:
+    <<: *node
+    environment:
+      COTERIE_TLS_CA: /certs/ca.pem
+      COTERIE_TLS_CERT: /certs/n5.pem
+      COTERIE_TLS_KEY: /certs/n5.key
+      COTERIE_HTTP_TLS_CERT: /certs/n5.pem
+      COTERIE_HTTP_TLS_KEY: /certs/n5.key
+
+  init: &command
     <<: *node
     environment:
       COTERIE_CA: /certs/ca.pem
+
+  learners: *command
 
 volumes:
   certs:

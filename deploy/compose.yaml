@@ -72,7 +72,43 @@ services:
     restart: "no"
     healthcheck: {disable: true}
 
+  # With --profile learners: two more nodes that serve clients, but do not vote.
+  n4:
+    <<: *node
+    profiles: [learners]
+    environment:
+      <<: *environment
+      COTERIE_NODE: n4
+      COTERIE_ADVERTISE_HTTP: http://127.0.0.1:7104
+    ports: ["127.0.0.1:7104:7101"]
+    volumes: ["n4:/var/lib/coterie"]
+
+  n5:
+    <<: *node
+    profiles: [learners]
+    environment:
+      <<: *environment
+      COTERIE_NODE: n5
+      COTERIE_ADVERTISE_HTTP: http://127.0.0.1:7105
+    ports: ["127.0.0.1:7105:7101"]
+    volumes: ["n5:/var/lib/coterie"]
+
+  # Adds them to the cluster unless they are members, and exits.
+  learners:
+    <<: *node
+    profiles: [learners]
+    entrypoint: ["sh", "-ec"]
+    command: ["for node in n4 n5; do coterie members add $$node $$node:7201 --learner; done"]
+    environment:
+      COTERIE_ENDPOINTS: n1:7101,n2:7101,n3:7101
+    depends_on:
+      init: {condition: service_completed_successfully}
+    restart: "no"
+    healthcheck: {disable: true}
+
 volumes:
   n1:
   n2:
   n3:
+  n4:
+  n5:

@@ -13,10 +13,12 @@ from typing import Any, Literal
 import msgspec
 import pytest
 
+from coterie.cli.admin.members import add
 from coterie.config.certificates import load_all
 from tests.deploy.files import DEPLOY, ROOT, SECRET, document, image_environ, node_of
 
 NODES = ("n1", "n2", "n3")
+LEARNERS = ("n4", "n5")
 
 
 class Build(msgspec.Struct, forbid_unknown_fields=True):
@@ -33,6 +35,7 @@ class Service(msgspec.Struct, forbid_unknown_fields=True):
     """The keys of the Compose Specification that we use. Others are errors."""
 
     image: str = ""
+    profiles: list[str] = []
     build: Build | None = None
     command: list[str] = []
     entrypoint: list[str] = []
@@ -97,7 +100,7 @@ def links() -> dict[str, dict[str, Any]]:
 
 def test_three_nodes_are_peers(plain: Project) -> None:
     """Each has valid settings, its own name, and the addresses of the others."""
-    assert tuple(plain.services) == (*NODES, "init")
+    assert [name for name, it in plain.services.items() if not it.profiles] == [*NODES, "init"]
     nodes = {name: node_of(environ_of(plain, name)) for name in NODES}
     for name, node in nodes.items():
         assert node.node == name
@@ -106,15 +109,29 @@ def test_three_nodes_are_peers(plain: Project) -> None:
             assert (at.host, at.port) == (peer, nodes[peer].listen.port)
 
 
+def test_a_profile_adds_learners(plain: Project) -> None:
+    """They know the founders, and are added at the addresses on which they listen."""
+    adding = plain.services["learners"]
+    script = 'coterie() { echo "$@"; }; ' + adding.command[0].replace("$$", "$")
+    lines = subprocess.check_output([*adding.entrypoint, script], text=True).splitlines()
+    for name, line in zip(LEARNERS, lines, strict=True):
+        node = node_of(environ_of(plain, name))
+        assert (node.node, set(node.peers)) == (name, set(NODES))
+        assert plain.services[name].profiles == adding.profiles
+        given = add.make_context("add", line.removeprefix("members add ").split()).params
+        assert (given["name"], given["address"]) == (name, f"{name}:{node.listen.port}")
+        assert given["learner"]
+
+
 def test_each_node_has_its_own_volume(plain: Project) -> None:
-    places = [tuple(plain.services[name].volumes[0].split(":")) for name in NODES]
-    assert [source for source, _ in places] == list(NODES) == list(plain.volumes)
+    places = [tuple(plain.services[name].volumes[0].split(":")) for name in NODES + LEARNERS]
+    assert [source for source, _ in places] == [*NODES, *LEARNERS] == list(plain.volumes)
     assert {target for _, target in places} == {image_environ()["COTERIE_DATA"]}
 
 
 def test_ports_are_published_on_the_loopback_interface(plain: Project) -> None:
     """At the addresses that the nodes advertise."""
-    for name in NODES:
+    for name in NODES + LEARNERS:
         host, outside, inside = plain.services[name].ports[0].split(":")
         node = node_of(environ_of(plain, name))
         assert host == "127.0.0.1" and int(inside) == node.http.port
@@ -178,14 +195,15 @@ def test_each_node_can_have_certificates(plain: Project, tmp_path: Path) -> None
     for _ in range(2):
         script = certs.command[0].replace("$$", "$")
         subprocess.run([*certs.entrypoint, script], cwd=folder, env=environ, check=True)
-    for name in NODES:
+    for name in NODES + LEARNERS:
         given = environ_of(plain, name, secured)
         node = node_of({key: it.replace("/certs", str(folder)) for key, it in given.items()})
         assert load_all(node).keys() == {"tls_cert", "http_tls_cert"}
         assert node.advertise_http.startswith("https://127.0.0.1:")
-    init = secured.services["init"]
-    assert init.environment["COTERIE_CA"] == secured.services["n1"].environment["COTERIE_TLS_CA"]
-    assert init.volumes == secured.services["n1"].volumes
+    n1 = secured.services["n1"]
+    for command in (secured.services["init"], secured.services["learners"]):
+        assert command.environment["COTERIE_CA"] == n1.environment["COTERIE_TLS_CA"]
+        assert command.volumes == n1.volumes
 
 
 def test_toxiproxy_has_the_version_of_the_tests(proxied: Project) -> None:
@@ -206,7 +224,7 @@ def test_docker_compose_accepts_the_files() -> None:
         pytest.skip("docker compose is not on this machine")
     assert program is not None
     files = ["--file", "compose.yaml", "--file", "compose.toxiproxy.yaml"]
-    files += ["--file", "compose.tls.yaml"]
+    files += ["--file", "compose.tls.yaml", "--profile", "learners"]
     ended = subprocess.run(
         [program, "compose", *files, "config", "--quiet"],
         cwd=DEPLOY,

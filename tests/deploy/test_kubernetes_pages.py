@@ -28,7 +28,7 @@ from tests.deploy.files import DEPLOY, ROOT, SECRET
 from tests.deploy.test_kubernetes import backup_pod, container, environ_of
 from tests.docs.pages import blocks_of, commands_of, text_of
 
-NODES = range(3)
+NODES = range(5)
 BACKUP = re.compile(r"coterie-\w+\.backup")
 
 # The commands that are used in pipes. Like the real one, `exec` passes its input on only with -i.
@@ -47,13 +47,14 @@ class Kubernetes:
     """Runs the commands of a page in a folder.
 
     Attributes:
-        endpoints: the HTTP addresses of the nodes.
+        endpoints: the HTTP addresses of the running nodes.
     """
 
     def __init__(self, folder: Path, ports: list[int]) -> None:
         self.folder = folder
         self.pods = contextlib.AsyncExitStack()
-        self.endpoints = [f"{HOST}:{port}" for port in ports[: len(NODES)]]
+        self.endpoints: list[str] = []
+        self._http = [f"{HOST}:{port}" for port in ports[: len(NODES)]]
         self._listen = [f"{HOST}:{port}" for port in ports[len(NODES) :]]
         (folder / "backups").mkdir()
 
@@ -70,9 +71,7 @@ class Kubernetes:
             case ["exec", *_]:
                 await self._shell(command)
             case ["scale", "statefulset", "coterie", replicas]:
-                await self.pods.aclose()
-                for number in range(int(replicas.removeprefix("--replicas="))):
-                    await self._start(number)
+                await self._scale(int(replicas.removeprefix("--replicas=")))
             case ["rollout", "status", "statefulset", "coterie"]:
                 await until(lambda: self.all_respond("/readyz", 200), "ready pods")
             case ["wait", "pod/coterie-0", *_]:
@@ -108,10 +107,17 @@ class Kubernetes:
         """Replace the addresses and mounts in a text of one pod."""
         for each in NODES:
             text = text.replace(f"coterie-{each}.coterie-peers:7201", self._listen[each])
-        text = re.sub(r"[\w.-]+:7101\b", self.endpoints[number], text)
+        text = re.sub(r"[\w.-]+:7101\b", self._http[number], text)
         text = text.replace("0.0.0.0:7201", self._listen[number])
         text = text.replace("/var/lib/coterie", f"{self.folder}/volumes/{number}")
         return text.replace("/backups", f"{self.folder}/backups")
+
+    async def _scale(self, replicas: int) -> None:
+        if replicas == 0:
+            await self.pods.aclose()
+        for number in range(len(self.endpoints), replicas):
+            await self._start(number)
+        self.endpoints = self._http[:replicas]
 
     async def _start(self, number: int) -> None:
         given = {key: self._local(value, number) for key, value in environ_of(number).items()}
@@ -169,6 +175,9 @@ async def test_install_back_up_and_restore(kubernetes: Kubernetes) -> None:
             return (await mail.show())["ready"], lock.token
 
     await kubernetes.follow("containers.md")
+    async with Client(kubernetes.endpoints, token=root_token(SECRET.encode())) as client:
+        roles = [node.member for node in (await client.cluster()).nodes]
+    assert roles == ["voter"] * 3 + ["learner"] * 2
     await put_and_lock("in the backup")
     await kubernetes.run("kubectl create job hourly --from=cronjob/coterie-backup")
     await put_and_lock("lost")
