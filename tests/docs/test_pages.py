@@ -44,7 +44,7 @@ NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
     # creates a secret in /etc, and starts a node; starts a further one; a lost disk; a schedule; a disaster
     "operations.md": 8,
-    "containers.md": 3,  # needs Docker and Kubernetes; tests/deploy runs them without
+    "containers.md": 4,  # needs Docker and Kubernetes; tests/deploy runs them without
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
     "primitives/sessions.md": 1,  # restarts a worker that was killed
