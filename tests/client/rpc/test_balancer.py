@@ -24,7 +24,7 @@ class Clients:
 
     def __init__(self, seed: int, *, clients: int, per_s: int, nodes: int = 7) -> None:
         rng = random.Random(seed)
-        self.at = {Balancer(0, rng): "n1" for _ in range(clients)}
+        self.at = {Balancer(rng): "n1" for _ in range(clients)}
         self.leader = "n1"
         self.distance_ms: Counter[str] = Counter()
         self.moves = self.comparisons = 0

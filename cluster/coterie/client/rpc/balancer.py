@@ -62,11 +62,11 @@ class Balancer:
         calls: number of calls so far.
     """
 
-    def __init__(self, now_ms: int, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.calls = 0
         self._rng = rng
         self._gap_times = 1
-        self._due_calls, self._due_ms = _GAP_CALLS, now_ms + _GAP_MS
+        self._due_calls, self._due_ms = _GAP_CALLS, 0
 
     def count_call(self, now_ms: int) -> bool:
         """Count a call, and return whether a comparison should begin."""

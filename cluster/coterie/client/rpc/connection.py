@@ -96,7 +96,7 @@ class Connection:
         self._timeout_ms = timeout_ms
         self.clock = clock
         self.unnamed_until_ms = 0
-        self._balancer = balancer.Balancer(clock(), random.Random())
+        self._balancer = balancer.Balancer(random.Random())
         self._pid = os.getpid()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._leases: weakref.WeakSet[ClusterLease] = weakref.WeakSet()
@@ -417,7 +417,7 @@ class Connection:
             self._leases, self._comparison = weakref.WeakSet(), None
             self._until_closed = set()
             # Otherwise, all children would make the same choices.
-            self._balancer = balancer.Balancer(self.clock(), random.Random())
+            self._balancer = balancer.Balancer(random.Random())
             self._pid = os.getpid()
 
     def _transport(self) -> Transport:
