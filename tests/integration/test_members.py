@@ -150,3 +150,15 @@ async def test_clients_spread_to_a_learner_and_keep_their_locks(
         await cluster.start_empty("n4")
         await cluster.until_reported("n4", "has lost its data")
         assert await cluster.succeeds("members", "replace", "n4") == "n4 is a learner\n"
+
+
+async def test_a_preferred_node_takes_over(tmp_path: Path) -> None:
+    """Its different `round_trip_ms` is only a warning, so that nodes can be restarted one at a time."""
+    async with started(tmp_path / "cluster") as cluster:
+        leader, (name, _) = await cluster.roles()
+        cluster.configure(name, leader_priority=3, round_trip_ms=80)
+        await cluster.swap(name, None)
+        assert await cluster.leader(other_than=leader) == name
+        assert f"leader priority: {name} has 3" in await cluster.succeeds("status", "--wait", "1m")
+        _, out, _ = await cluster.run("doctor")
+        assert "round_trip_ms differs among the voters" in out
