@@ -67,7 +67,10 @@ class AddMember(Body, frozen=True):
 
 
 class ReplaceMember(Body, frozen=True):
-    """Replace a node that has lost its data, by itself or by the new node `by` at `address`."""
+    """Replace a node that has lost its data, by itself or by the new node `by` at `address`.
+
+    The replacement of a learner is a learner.
+    """
 
     by: str | None = None
     address: str | None = None
@@ -97,10 +100,13 @@ class NodeView(msgspec.Struct, frozen=True):
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
-    `expired_certificates` names their settings. These and `storage` are as last reported.
+    `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
+    `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"expired_certificates": 2}
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("expired_certificates", "round_trip_ms", "measured_round_trip_ms", "leader_priority"), 2
+    )
 
     id: str
     http: str
@@ -122,6 +128,9 @@ class NodeView(msgspec.Struct, frozen=True):
     backup_at_ms: int | None
     access: bool | None
     expired_certificates: list[str]
+    round_trip_ms: int | None
+    measured_round_trip_ms: int | None
+    leader_priority: int | None
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -178,9 +187,16 @@ class Liveness(msgspec.Struct, frozen=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """The node can serve requests."""
+    """The node can serve requests.
+
+    `requests` counts its writes and linearizable reads since its start; on a leader, also the writes of the
+    other nodes. Clients compare how fast it grows to find a node with less load.
+    """
+
+    newer: ClassVar[Mapping[str, int]] = {"requests": 2}
 
     ready: bool = True
+    requests: int = 0
 
 
 # Clients may send this parameter with every read.

@@ -48,9 +48,13 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         return _added(members, request, starts)
     if member is None:
         raise _not_found(name, members)
+    # The replacement of a learner is a learner.
+    votes = member.is_voter or member.promote
     if request.action == "replace" and request.by not in (None, name):
         assert request.by is not None
-        added = msgspec.structs.replace(request, action="add", name=request.by, by=name)
+        added = msgspec.structs.replace(
+            request, action="add", name=request.by, by=name, voter=votes
+        )
         return _added(members, added, starts)
     if request.action == "update":
         for other, known in members.nodes.items():
@@ -73,7 +77,7 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
     if request.action == "replace" and not member.identity:
         return members  # It is already waiting for a new data folder.
     if request.action == "replace":
-        fresh = Member(request.address or member.address, "", is_voter=False, promote=True)
+        fresh = Member(request.address or member.address, "", is_voter=False, promote=votes)
         return _joined(_without(members, name), name, fresh, starts)
     is_voter = request.action == "promote"
     if is_voter and not member.is_voter:
@@ -97,7 +101,9 @@ def next_steps(members: Members, identities: Mapping[str, str]) -> Iterator[Memb
         elif member.promote and member.identity:
             voter = msgspec.structs.replace(member, is_voter=True, promote=False)
             yield _with(members, name, voter)
-        elif member.is_voter and member.replaces is not None:
+        elif member.replaces is not None and (
+            member.is_voter or (member.identity and member.replaces not in members.voters)
+        ):
             if member.replaces in members.nodes:
                 yield _without(members, member.replaces)
             else:
@@ -232,7 +238,8 @@ class MembersAdmin:
                 on_reply(reply)
             else:
                 # The caller expects that this node knows the change, unless it was removed.
-                self._read(lambda _: on_reply(reply), timeout_ms=1_000)
+                limit_s = self._settings.after(1.0, round_trips=2)
+                self._read(lambda _: on_reply(reply), timeout_ms=int(limit_s * 1000))
 
         members = self._engine.members
         self._changes[next(self._request_ids)] = _Change(
@@ -286,7 +293,7 @@ class MembersAdmin:
             pending.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
             self._fail(request.id, pending.failure())
             return
-        pending.ask_at = now + _ASK_AGAIN_S
+        pending.ask_at = now + self._settings.after(_ASK_AGAIN_S, round_trips=2)
         pending.open += 1
         if leader == self._node:
             self._carry_out(request, self._complete)

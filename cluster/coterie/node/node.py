@@ -140,9 +140,14 @@ class Node:
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
         self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
-        self._peers = peers = Peers(settings.peers, fresh_for=2 * settings.status_every)
+        self._peers = peers = Peers(settings.peers, fresh_for=settings.unreachable_after)
         self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
-        self._reads = Reads(engine, send=send_message, request_ids=request_ids)
+        self._reads = Reads(
+            engine,
+            send=send_message,
+            request_ids=request_ids,
+            ask_again_after=settings.read_again_after,
+        )
         engine.source = self._proposer = Proposer(
             settings,
             engine=engine,
@@ -361,6 +366,7 @@ class Node:
         # Its data folder can be exchanged now, and this node may be restarted before it is back.
         self._store_at = self._status_at = self._clock()
         self.wall_clock.forget(peer)
+        self._transfers.on_disconnected(peer)
         self.engine.disconnected(peer)
 
     def receive(self, sender: PeerHello, frame: bytes) -> None:
@@ -516,7 +522,7 @@ class Node:
         self._upgrades.check_not_left_behind()
         self._status_at = now + self.settings.status_every
         self.health.measure(now)
-        self._transfers.check_disk(now, leads=self.replica.cluster_clock.leads)
+        self._transfers.choose_leader(now, leads=self.replica.cluster_clock.leads)
         admission.committed = max(admission.committed, positions.last_committed(engine))
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)
@@ -524,7 +530,7 @@ class Node:
             self._store_at = now + _STORE_EVERY_S
             admission.store()
         sync_s = self._proposer.pace.sync_s = self._transfers.sync_times.mean_s
-        frame = frames.encode(self.health.message(wall_ms=self._wall_ms(), sync_s=sync_s))
+        frame = frames.encode(self.health.message(now, wall_ms=self._wall_ms(), sync_s=sync_s))
         for peer in self._peers.connected:
             self._send_frame(peer, frame)
 
