@@ -25,6 +25,7 @@ from benchmarks import (
     profiles,
     throughput,
     ttl,
+    workers,
 )
 from benchmarks.contenders import REPOSITORY, Beanstalkd, Contender, Coterie, Etcd, Redis, ZooKeeper
 from benchmarks.throughput import AT_LEADER, CASES, Setup
@@ -40,6 +41,7 @@ SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
     "machine": (),
     "restart": (),
     "profile": (),
+    "workers": (),
 }
 """The benchmarks, and the systems that must run for each."""
 
@@ -81,7 +83,7 @@ def _options() -> argparse.Namespace:
         "--beside",
         type=Path,
         metavar="CHECKOUT",
-        help="another version of Coterie, for cpu and profile",
+        help="another version of Coterie, for cpu, profile and workers",
     )
     parser.add_argument(
         "--realtime",
@@ -148,6 +150,16 @@ def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) ->
         if "failover" in names:
             _alternate(options, contenders, report, "kills", failover.kill_leader)
             _echo("Unavailability", failover.report_gaps(report["kills"], _named(contenders)))
+    if "workers" in names:
+        cells = workers.measure(
+            folder,
+            seconds=options.seconds,
+            rounds=options.rounds,
+            beside=options.beside,
+            with_dramatiq=_is_used(Redis, options),
+        )
+        report["workers"] = list(cells)
+        _echo("Job workers", workers.report(report["workers"]))
     if "machine" in names:
         report["costs"] = machine.measure(_progress)
         _echo("The state", machine.report(report["costs"]))

@@ -5,8 +5,9 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-from benchmarks import throughput
+from benchmarks import throughput, workers
 from benchmarks.contenders import Coterie
+from jepsen.tools import debian_programs
 
 
 def cell(title: str, cycles_per_s: float) -> throughput.Cell:
@@ -29,3 +30,14 @@ def test_the_cluster_of_the_benchmarks_starts(tmp_path: Path, rng: random.Random
         assert cluster.version.startswith("Coterie ")
     finally:
         cluster.stop()
+
+
+def test_the_workers_of_the_benchmark_empty_their_queues(tmp_path: Path) -> None:
+    """Each worker of Coterie is compared with Dramatiq."""
+    debian_programs.found("redis-server")
+    cells = list(workers.measure(tmp_path, seconds=0.1, rounds=1, beside=None, with_dramatiq=True))
+    dramatiq, *others = cells
+    assert len(others) == 3
+    for each in others:
+        ratio = each.jobs_per_s / dramatiq.jobs_per_s
+        assert f"| {each.title} | {ratio:.2f} (" in workers.report(cells)
