@@ -291,7 +291,8 @@ class Client:
             tubes: names of the tubes.
             handle: the function. When it returns, the job is done, unless the function has ended it.
                 When it raises an exception, `on_error` applies.
-            concurrency: number of jobs at the same time.
+            concurrency: number of functions at the same time. The worker reserves jobs only for these, and
+                holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
             retry: longest pause before the first retry. It doubles with every failure, up to an hour.
             max_failures: bury a job without a dead letter after this many failures; None: never.

@@ -18,7 +18,11 @@ import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
+from itertools import repeat
 from typing import Any, ClassVar, Self, TypeAlias
+
+import msgspec
 
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.client.leases.held import Attempt, Grant
@@ -26,14 +30,15 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import BadRequest, GrantEnded, UpgradeNotFinished, Withdrawn
-from coterie.client.rpc import operations
+from coterie.client.rpc import batches, operations
 from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.deletes import DeleteBatcher
 from coterie.client.rpc.payloads import Default, Payload, failure_of, payload_in, payload_of
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
 from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, Definite, Indefinite, Refused
 
 # Refusals that mean that the reservation has ended.
 RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
@@ -56,6 +61,26 @@ def _checked(letter: DeadLetter) -> DeadLetter:
 
 # After a cluster has refused the name of a worker, the client tries again after this time.
 UNNAMED_MS = 60_000
+
+
+class PutIncomplete(Indefinite):
+    """`Tube.put_many` has not put all jobs.
+
+    Attributes:
+        results: for each body, in order, its job or its error. If the error is `definite`, the job was
+            not put; otherwise, it may have been.
+    """
+
+    code = "put_incomplete"
+    retryable = False
+
+    def __init__(self, results: list[JobPut | CoterieError]):
+        failed = [at for at, each in enumerate(results) if isinstance(each, CoterieError)]
+        super().__init__(
+            f"{len(failed)} of {len(results)} jobs failed; the first is bodies[{failed[0]}]: "
+            f"{results[failed[0]]}"
+        )
+        self.results = results
 
 
 class Tube(BaseObject):
@@ -100,17 +125,73 @@ class Tube(BaseObject):
             >>> await client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
             JobPut(job=..., tube='mail', state='delayed')
         """
-        request = operations.put_job(
+        put = self._put_request(priority, delay, ttr, dead_letter, at)
+        return await self._connection.send(put(body=payload_of(body, default), key=key))
+
+    async def put_many(
+        self,
+        bodies: Sequence[Payload],
+        *,
+        priority: int = 0,
+        delay: Length = 0,
+        ttr: Length | None = None,
+        keys: Sequence[str | None] | None = None,
+        dead_letter: DeadLetter | None = None,
+        at: Moment | None = None,
+        default: Default | None = None,
+    ) -> list[JobPut]:
+        """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
+
+        This is not atomic: if a job is refused, the others are put. If a whole request fails, no further
+        one is sent. A request whose response is lost is repeated with its Idempotency-Key, so one call
+        puts no job twice. A second call does, unless the jobs have `keys` and still exist.
+
+        The other arguments are those of `put`, and apply to all jobs.
+
+        Args:
+            keys: the unique key of each job, or None for a job without one.
+
+        Raises:
+            PutIncomplete: not all jobs were put. Its `results` have the job or the error for each body.
+
+        Examples:
+            >>> await client.tube("mail").put_many(["ann", "bob"])
+            [JobPut(job=..., tube='mail', state='ready'), JobPut(job=..., tube='mail', state='ready')]
+        """
+        if isinstance(bodies, str | bytes | Mapping):
+            raise TypeError(f"bodies: {type(bodies).__name__}; pass a list, or use put for one job")
+        if keys is not None and len(keys) != len(bodies):
+            raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
+        put = self._put_request(priority, delay, ttr, dead_letter, at)
+        pairs = zip(bodies, keys or repeat(None), strict=False)
+        parts = []
+        # All bodies are converted first, so that a TypeError means that no job was put.
+        for part in batches.split(
+            put(body=payload_of(body, default), key=key) for body, key in pairs
+        ):
+            parts.append(part)
+            # Leases have to be renewed in the meantime.
+            await asyncio.sleep(0)
+        return await _put_all(self._connection, parts)
+
+    def _put_request(
+        self,
+        priority: int,
+        delay: Length,
+        ttr: Length | None,
+        dead_letter: DeadLetter | None,
+        at: Moment | None,
+    ) -> Callable[..., ApiRequest[JobPut]]:
+        """Return a function that makes the request for a job from its `body` and `key`."""
+        return partial(
+            operations.put_job,
             self.name,
-            body=payload_of(body, default),
             priority=priority,
             delay_ms=delay_ms_of(delay) or None,
             ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
-            key=key,
             dead_letter=None if dead_letter is None else _checked(dead_letter),
             at=at,
         )
-        return await self._connection.send(request)
 
     async def cancel(self, job: int | str) -> bool:
         """Cancel a job by its id or its key.
@@ -232,9 +313,11 @@ class Job(Attempt):
         reserved: Reservation,
         lease: Lease,
         on_state: OnState | None = None,
+        deletes: DeleteBatcher | None = None,
     ):
         super().__init__(str(reserved.job), on_state=on_state)
         self._connection = connection
+        self._deletes = deletes
         self.id: int = reserved.job
         self.tube: str = reserved.tube
         self.key: str | None = reserved.key
@@ -306,7 +389,10 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.done()
         """
-        await self._end(operations.delete_job)
+        if self._deletes is None:
+            await self._end_with(operations.delete_job)
+        else:
+            await self._end(partial(self._deletes.delete, self.id))
 
     async def release(
         self,
@@ -333,7 +419,7 @@ class Job(Attempt):
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
         """
         delay_ms = delay_ms_of(delay) or None
-        await self._end(
+        await self._end_with(
             operations.release_job,
             priority=priority,
             delay_ms=delay_ms,
@@ -358,18 +444,25 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.bury(error=ValueError("invalid address"))
         """
-        await self._end(operations.bury_job, priority=priority, error=failure_of(error))
+        await self._end_with(operations.bury_job, priority=priority, error=failure_of(error))
 
-    async def _end(self, operation: Operation[Any], **fields: object) -> None:
+    async def _end_with(self, operation: Operation[Any], **fields: object) -> None:
+        def send(token: int, timeout_ms: int) -> Awaitable[object]:
+            request = operation(self.id, token=token, **fields)
+            return self._connection.call(request, timeout_ms=timeout_ms)
+
+        await self._end(send)
+
+    async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> None:
+        """End the reservation with a function that gets the token and a time limit in ms."""
         grant = self._grant
         if grant is None:
             raise RuntimeError(f"job {self.id} is not reserved any more")
         self._raise_if_lost()
-        request = operation(self.id, token=grant.token, **fields)
         # As long as the reservation may last; the response says whether it did.
         limit_ms = max(1_000, self._renewer.left_ms)
         with self._renewer.paused():
-            await self._lost_if_refused(self._connection.call(request, timeout_ms=limit_ms))
+            await self._lost_if_refused(send(grant.token, limit_ms))
             self._grant = None
             if self._scope is not None:
                 self._scope.disarm()
@@ -390,6 +483,28 @@ class Job(Attempt):
         self._renewer.stop()
 
 
+async def _put_all(connection: Connection, parts: list[list[dict[str, object]]]) -> list[JobPut]:
+    """Send the batches of `Tube.put_many`, one after the other."""
+    results: list[JobPut | CoterieError] = []
+    for number, commands in enumerate(parts, 1):
+        try:
+            response = await connection.call(operations.run_batch(commands=commands))
+            results += [
+                each if isinstance(each, CoterieError) else msgspec.convert(each, JobPut)
+                for each in batches.results_of(response, len(commands))
+            ]
+        except CoterieError as error:
+            unsent = Definite(
+                "the job was not sent, because an earlier request failed", code="not_sent"
+            )
+            results += [error] * len(commands) + [unsent] * sum(map(len, parts[number:]))
+            break
+    jobs = [each for each in results if isinstance(each, JobPut)]
+    if len(jobs) < len(results):
+        raise PutIncomplete(results)
+    return jobs
+
+
 def _touching(connection: Connection, job: int, token: int) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that renews a reservation, without a reference to the job."""
 
@@ -408,8 +523,13 @@ async def reserve(
     wait: Length = 0,
     limit: int = 1,
     on_state: OnState | None = None,
+    deletes: DeleteBatcher | None = None,
 ) -> list[Job]:
-    """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`."""
+    """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`.
+
+    Args:
+        deletes: deletes the jobs when they are done; by default, each job sends its own request.
+    """
     began_ms, wait_ms = connection.clock(), wait_ms_of(wait)
     worker = process_name() if began_ms >= connection.unnamed_until_ms else None
     request = operations.reserve_from_tubes(
@@ -428,24 +548,26 @@ async def reserve(
         # The name needs feature level 2.
         connection.unnamed_until_ms = connection.clock() + UNNAMED_MS
         left_ms = max(0, began_ms + wait_ms - connection.clock())
-        return await reserve(connection, tubes, wait=f"{left_ms}ms", limit=limit, on_state=on_state)
+        return await reserve(
+            connection, tubes, wait=f"{left_ms}ms", limit=limit, on_state=on_state, deletes=deletes
+        )
     reserved = request.decode(response).jobs
     try:
-        jobs = [
-            await _reserved(connection, each, response.first_sent_ms, on_state) for each in reserved
-        ]
+        leases = [await _lease_of(connection, each, response.first_sent_ms) for each in reserved]
     except asyncio.CancelledError:
         connection.in_background(
             release_all(connection, [(each.job, each.token) for each in reserved])
         )
         raise
-    return [job for job in jobs if job is not None]
+    return [
+        Job(connection, each, lease, on_state, deletes)
+        for each, lease in zip(reserved, leases, strict=True)
+        if lease is not None
+    ]
 
 
-async def _reserved(
-    connection: Connection, reserved: Reservation, sent_ms: int, on_state: OnState | None
-) -> Job | None:
-    """Return a reserved job, or None if it may not be reserved any more."""
+async def _lease_of(connection: Connection, reserved: Reservation, sent_ms: int) -> Lease | None:
+    """Return the lease of a reservation, or None if the job may not be reserved any more."""
     lease = Lease(reserved.ttr_ms, sent_ms=sent_ms, margin_ms_max=MARGIN_MS_MAX)
     if connection.clock() >= lease.renew_at_ms:
         # The request has waited, and it is unknown when the job was reserved. Renew it to be sure.
@@ -456,7 +578,7 @@ async def _reserved(
             return None
         # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
         lease = Lease(renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX)
-    return Job(connection, reserved, lease, on_state)
+    return lease
 
 
 async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:

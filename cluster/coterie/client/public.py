@@ -4,7 +4,7 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.jobs import Job, Moment, Tube
+from coterie.client.jobs import Job, Moment, PutIncomplete, Tube
 from coterie.client.leases.held import State
 from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
@@ -52,6 +52,7 @@ __all__ = [
     "Place",
     "Policy",
     "Pool",
+    "PutIncomplete",
     "Renewal",
     "RenewedSession",
     "Request",

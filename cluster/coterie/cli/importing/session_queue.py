@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie.cli.importing.items import NotImportable, SourceError
-from coterie.cli.importing.writer import Importer, command_in_batch
+from coterie.cli.importing.writer import Importer
 from coterie.client.rpc import operations
+from coterie.client.rpc.batches import command_in_batch
 from coterie.errors import Refused
 
 ROOM: Final = "session-queue"

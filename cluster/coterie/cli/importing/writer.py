@@ -21,6 +21,7 @@ from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
 from coterie.client.aio import Client
 from coterie.client.refusals import BatchRefused
 from coterie.client.rpc import operations
+from coterie.client.rpc.batches import command_in_batch
 from coterie.client.rpc.requests import Operation, Request, Response
 from coterie.errors import Refused
 
@@ -183,8 +184,3 @@ class Importer:
     async def _bury(self, job: str) -> None:
         token = (await self.call(operations.reserve_job(job))).body["token"]
         await self.call(operations.bury_job(job, token=token))
-
-
-def command_in_batch(request: Request) -> dict[str, object]:
-    """Return a request as a command of a batch."""
-    return {"call": f"{request.method} {request.path}", **(request.body or {})}

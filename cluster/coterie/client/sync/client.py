@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import ssl
 import threading
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
@@ -961,7 +961,8 @@ class SyncClient(ClientMixin):
             tubes: names of the tubes.
             handle: the function. When it returns, the job is done, unless the function has ended it.
                 When it raises an exception, `on_error` applies.
-            concurrency: number of jobs at the same time.
+            concurrency: number of functions at the same time. The worker reserves jobs only for these, and
+                holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
             retry: longest pause before the first retry. It doubles with every failure, up to an hour.
             max_failures: bury a job without a dead letter after this many failures; None: never.
@@ -1747,6 +1748,49 @@ class SyncTube(TubeMixin):
                 delay=delay,
                 ttr=ttr,
                 key=key,
+                dead_letter=dead_letter,
+                at=at,
+                default=default,
+            )
+        )
+
+    def put_many(
+        self,
+        bodies: Sequence[Payload],
+        *,
+        priority: int = 0,
+        delay: Length = 0,
+        ttr: Length | None = None,
+        keys: Sequence[str | None] | None = None,
+        dead_letter: DeadLetter | None = None,
+        at: Moment | None = None,
+        default: Default | None = None,
+    ) -> list[JobPut]:
+        """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
+
+        This is not atomic: if a job is refused, the others are put. If a whole request fails, no further
+        one is sent. A request whose response is lost is repeated with its Idempotency-Key, so one call
+        puts no job twice. A second call does, unless the jobs have `keys` and still exist.
+
+        The other arguments are those of `put`, and apply to all jobs.
+
+        Args:
+            keys: the unique key of each job, or None for a job without one.
+
+        Raises:
+            PutIncomplete: not all jobs were put. Its `results` have the job or the error for each body.
+
+        Examples:
+            >>> client.tube("mail").put_many(["ann", "bob"])
+            [JobPut(job=..., tube='mail', state='ready'), JobPut(job=..., tube='mail', state='ready')]
+        """
+        return self._portal.run(
+            self._inner.put_many(
+                bodies,
+                priority=priority,
+                delay=delay,
+                ttr=ttr,
+                keys=keys,
                 dead_letter=dead_letter,
                 at=at,
                 default=default,

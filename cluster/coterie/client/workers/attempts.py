@@ -119,6 +119,8 @@ class AttemptService(Service):
                     if isinstance(error, LockLost) and held.state == "lost":
                         raise
                     await self._failed(held, error)
+                else:
+                    self._succeeded()
         except LockLost as loss:
             self._lost(held, loss)
         except CoterieError as error:
@@ -174,6 +176,9 @@ class AttemptService(Service):
     async def _is_suspect(self, held: Any) -> bool:
         """Ask the cluster whether it has to run alone."""
         raise NotImplementedError
+
+    def _succeeded(self) -> None:
+        """Note that the handler of the current task has returned. The task finishes the attempt next."""
 
     async def _failed(self, held: Any, error: Exception) -> None:
         """Log a failed attempt, and release it unless the handler has."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import Future
 from contextlib import asynccontextmanager, nullcontext, suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeAlias, TypeVar
@@ -20,6 +20,7 @@ from typing import Any, TypeAlias, TypeVar
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, interrupt
 from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.exchange import wake
 from coterie.client.workers.signals import on_signals, on_signals_if_main
 from coterie.errors import CoterieError, LockLost
 
@@ -78,26 +79,64 @@ async def await_safely(awaitable: Awaitable[R]) -> R:
         raise RuntimeError(f"{type(error).__name__}: {error}") from error
 
 
+class ThreadCall:
+    """A call of a handler in a thread, with a copy of the current context variables.
+
+    Attributes:
+        outcome: gets the result or the error. It must not be cancelled, because the thread cannot be.
+        ended: completes with it, and may be cancelled. This is faster than `asyncio.shield`.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, handler: Handler[W], argument: W):
+        self.outcome: asyncio.Future[Any] = loop.create_future()
+        self.ended: asyncio.Future[None] = loop.create_future()
+        self._handler, self._argument, self._context = handler, argument, copy_context()
+        self._result: object = None
+        self._error: Exception | None = None
+
+    def run(self) -> None:
+        """Call the handler, in the thread."""
+        try:
+            self._result = self._context.run(self._handler, self._argument)
+        except Exception as error:  # noqa: BLE001 - raised where it is awaited
+            # A StopIteration cannot be raised in a task.
+            is_stop = isinstance(error, StopIteration)
+            self._error = _wrapped(self._handler, error) if is_stop else error
+        except BaseException as error:  # noqa: BLE001 - would only end this thread
+            self._error = _wrapped(self._handler, error)
+
+    def complete(self) -> None:
+        """Complete the futures, in the event loop."""
+        if self._error is None:
+            self.outcome.set_result(self._result)
+        else:
+            self.outcome.set_exception(self._error)
+        wake(self.ended)
+
+
 class Threads:
-    """A pool of threads for handlers.
+    """A pool of threads for the handlers of one event loop.
 
     The threads are daemons. With a ThreadPoolExecutor, the process could not exit while a handler hangs.
     """
 
     def __init__(self, name: str):
         self._name = name
-        self._calls: SimpleQueue[tuple[Future[Any], Context, Handler[Any], Any] | None] = (
-            SimpleQueue()
-        )
-        self._idle = threading.Semaphore(0)
+        self._loop = asyncio.get_running_loop()
+        self._calls: SimpleQueue[ThreadCall | None] = SimpleQueue()
+        self._ended: deque[ThreadCall] = deque()
+        self._is_loop_woken = False
+        self._idle = 0
 
-    def call(self, handler: Handler[W], argument: W) -> asyncio.Future[Any]:
-        """Call a function in a thread, with a copy of the current context variables."""
-        outcome: Future[Any] = Future()
-        if not self._idle.acquire(blocking=False):
+    def call(self, handler: Handler[W], argument: W) -> ThreadCall:
+        """Start a call in a thread that is idle, or in a new one."""
+        if self._idle:
+            self._idle -= 1
+        else:
             threading.Thread(target=self._serve, name=self._name, daemon=True).start()
-        self._calls.put((outcome, copy_context(), handler, argument))
-        return asyncio.wrap_future(outcome)
+        call = ThreadCall(self._loop, handler, argument)
+        self._calls.put(call)
+        return call
 
     def close(self) -> None:
         """End each thread when it is idle."""
@@ -105,20 +144,23 @@ class Threads:
 
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
-            outcome, context, handler, argument = call
-            try:
-                outcome.set_result(context.run(handler, argument))
-            except Exception as error:  # noqa: BLE001 - raised where it is awaited
-                # A StopIteration cannot be raised in a task.
-                outcome.set_exception(
-                    _wrapped(handler, error) if isinstance(error, StopIteration) else error
-                )
-            except BaseException as error:  # noqa: BLE001 - would only end this thread
-                outcome.set_exception(_wrapped(handler, error))
-            del call, outcome, context, handler, argument
-            self._idle.release()
+            call.run()
+            self._ended.append(call)
+            del call
+            # Waking the loop costs more than a short handler, so calls that end together wake it once.
+            if not self._is_loop_woken:
+                self._is_loop_woken = True
+                # The loop may have been closed while the handler was running.
+                with suppress(RuntimeError):
+                    self._loop.call_soon_threadsafe(self._complete)
         # For the next thread.
         self._calls.put(None)
+
+    def _complete(self) -> None:
+        self._is_loop_woken = False
+        while self._ended:
+            self._ended.popleft().complete()
+            self._idle += 1
 
 
 def _wrapped(handler: Handler[Any], error: BaseException) -> RuntimeError:
@@ -156,6 +198,8 @@ class Service:
         # Tasks that call handlers, and handlers that continue in a thread although their task has ended.
         self._calls: set[asyncio.Task[Any]] = set()
         self._abandoned: dict[asyncio.Future[Any], str] = {}
+        # Set when one of them has ended.
+        self._slots_changed = asyncio.Event()
         # Of the current run.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._threads: Threads
@@ -225,8 +269,13 @@ class Service:
         """Start a task that calls a handler."""
         task = asyncio.get_running_loop().create_task(coroutine)
         self._calls.add(task)
-        task.add_done_callback(self._calls.discard)
+        task.add_done_callback(self._on_done)
         return task
+
+    def _on_done(self, busy: asyncio.Future[Any]) -> None:
+        self._calls.discard(busy)
+        self._abandoned.pop(busy, None)
+        self._slots_changed.set()
 
     async def _finish_calls(self) -> None:
         """Wait until all handlers have returned."""
@@ -300,9 +349,11 @@ class Service:
     async def _call_in_thread(
         self, handler: Handler[Any], held: Held, limit: asyncio.Timeout
     ) -> Any:
-        thread = self._threads.call(handler, held)
+        call = self._threads.call(handler, held)
+        thread = call.outcome
         try:
-            return await await_safely(asyncio.shield(thread))
+            await call.ended
+            return thread.result()
         except asyncio.CancelledError:
             is_late = limit.expired()
             interrupt(held, "it ran for too long" if is_late else f"the {self._name} was stopped")
@@ -316,7 +367,7 @@ class Service:
                         "%s: its function continues in a thread, which cannot be ended", held
                     )
                     self._abandoned[thread] = str(held)
-                    thread.add_done_callback(self._abandoned.pop)
+                    thread.add_done_callback(self._on_done)
             if thread.done() and not isinstance(thread.exception(), LockLost):
                 # It has finished nevertheless.
                 return thread.result()

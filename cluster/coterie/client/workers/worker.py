@@ -5,12 +5,16 @@ mail(job.body)                       # returns: done; raises: retried later
 
 worker = client.worker("mail", handle=send, concurrency=4)
 await worker.run()                       # until cancelled or `stop`
+
+A worker has `concurrency` slots, and reserves jobs only for free ones. A slot is free when its handler has
+returned, so the delete of a job and the next reservation can be in the same log entry.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
@@ -19,6 +23,7 @@ from coterie.client.jobs import Job, release_all, reserve
 from coterie.client.leases.renewer import call_safely
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.deletes import DeleteBatcher
 from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
@@ -26,6 +31,8 @@ from coterie.errors import CoterieError, LockLost, Refused
 # How long one request of a worker waits for jobs. The next one may go to another node.
 RESERVE_WAIT_MS = 10_000
 PAUSE_MS = 500
+# How long a busy worker waits for the jobs that it has just started, before it reserves for other slots.
+SHORT_JOB_S = 0.001
 RETRY_MS_MAX = 3_600_000
 
 Verdict: TypeAlias = Literal["release", "bury"]
@@ -61,6 +68,9 @@ class Worker(AttemptService):
         self._handle = checked(handle)
         self._on_error = on_error
         self._on_lost = on_lost
+        self._deletes = DeleteBatcher(connection)
+        # The calls whose handler has returned, and which wait for the delete of their job.
+        self._deleting: set[asyncio.Task[Any]] = set()
 
     async def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
@@ -88,26 +98,43 @@ class Worker(AttemptService):
             welcome
         """
         async with self._running(signals, grace):
-            while not self._stopping.is_set():
-                await self._unless_stopping(self._update())
+            await self._unless_stopping(self._start_jobs())
             await self._finish_calls()
 
-    async def _update(self) -> None:
-        """Start jobs, or wait until that may be possible."""
-        await self._raise_if_blocked()
-        free = self._limits.concurrency - len(self._busy)
-        if self._suspicions or free <= 0:
-            await first_of(self._suspicions or self._busy)
-        else:
-            # The next job is probably a suspect too.
-            limit, self._alone = free if self._alone is None else 1, None
-            await self._reserve(limit)
+    async def _start_jobs(self) -> None:
+        """Reserve jobs for the free slots, until the worker is stopped."""
+        while not self._stopping.is_set():
+            await self._raise_if_blocked()
+            if self._suspicions:
+                await first_of(self._suspicions)
+            elif (free := self._free_slots()) > 0:
+                # The next job is probably a suspect too.
+                limit, self._alone = free if self._alone is None else 1, None
+                await self._reserve(limit)
+            else:
+                await self._until_slots_change()
+
+    def _free_slots(self) -> int:
+        """Return how many jobs may start. Up to `concurrency` jobs that are being deleted take no slot."""
+        concurrency = self._limits.concurrency
+        # Callbacks remove the tasks that are done, but only in the next iteration of the loop.
+        deleting = sum(not task.done() for task in self._deleting)
+        handling = len(self._calls) - len(self._deleting) + len(self._abandoned)
+        return concurrency - handling - max(0, deleting - concurrency)
+
+    async def _until_slots_change(self) -> None:
+        self._slots_changed.clear()
+        await self._slots_changed.wait()
 
     async def _reserve(self, limit: int) -> None:
         """Wait for jobs, and start their handlers."""
         try:
             jobs = await reserve(
-                self._connection, self._tubes, wait=RESERVE_WAIT_MS / 1_000, limit=limit
+                self._connection,
+                self._tubes,
+                wait=RESERVE_WAIT_MS / 1_000,
+                limit=limit,
+                deletes=self._deletes,
             )
         except CoterieError as error:
             if isinstance(error, Refused) and not error.retryable:
@@ -118,10 +145,24 @@ class Worker(AttemptService):
         self._log_recovery()
         for job in jobs:
             task = self._start_attempt(job, self._handle)
-            task.add_done_callback(partial(self._release_unstarted, job))
+            task.add_done_callback(partial(self._ended_attempt, job))
+        if len(jobs) == limit and (free := self._free_slots()) > 0:
+            # Other slots became free during the request. Without this wait, the two groups of slots would
+            # take turns for as long as there are jobs, each with its own requests.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SHORT_JOB_S):
+                    while self._free_slots() < free + limit:
+                        await self._until_slots_change()
 
-    def _release_unstarted(self, job: Job, task: asyncio.Task[None]) -> None:
-        """Release the job of a task that was cancelled before it started."""
+    def _succeeded(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._deleting.add(task)
+        self._slots_changed.set()
+
+    def _ended_attempt(self, job: Job, task: asyncio.Task[None]) -> None:
+        """Forget a task, and release its job if it was cancelled before it started."""
+        self._deleting.discard(task)
         if task.cancelled() and job.state in {"held", "grace"}:
             releasing = release_all(self._connection, [(job.id, job.token)])
             self._connection.in_background(releasing)

@@ -1,0 +1,55 @@
+"""Send requests of the API as the commands of batches. This module has no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.retry import error_of
+from coterie.errors import CoterieError, Indefinite
+
+# The cluster accepts ten times as many. But such a batch would wait in the leader's queue for large
+# requests, and after it, a client with a low `rate` would be refused for longer than its timeout.
+COMMANDS_MAX: Final = 100
+# A request may have 100,000 values, and a value with its comma has at least two bytes.
+BYTES_MAX: Final = 192 * 1024
+
+
+def command_in_batch(request: Request) -> dict[str, object]:
+    """Return a request as a command of a batch."""
+    return {"call": f"{request.method} {request.path}", **(request.body or {})}
+
+
+def split(requests: Iterable[Request]) -> Iterator[list[dict[str, object]]]:
+    """Yield the commands of each batch that is needed for these requests, in order."""
+    commands: list[dict[str, object]] = []
+    total = 0
+    for command in map(command_in_batch, requests):
+        size = len(msgspec.json.encode(command))
+        if commands and (len(commands) == COMMANDS_MAX or total + size > BYTES_MAX):
+            yield commands
+            commands, total = [], 0
+        commands.append(command)
+        total += size
+    if commands:
+        yield commands
+
+
+def results_of(response: Response, count: int) -> list[dict[str, Any] | CoterieError]:
+    """Return for each command of a batch the body of its response, or its error.
+
+    Raises:
+        Indefinite: the response does not have `count` results.
+    """
+    answers = response.body["answers"]
+    if len(answers) != count:
+        raise Indefinite("the response does not contain each command", code="bad_answer")
+    return [
+        each["body"]
+        if each["status"] < 300
+        else error_of(each["status"], each["body"], response.endpoint)
+        for each in answers
+    ]
