@@ -266,6 +266,17 @@ class TestExitCodes:
             code, _, err = await finish("jobs", "show", "1", *more)
             assert (code, "key" in json.loads(err)) == (4, False)
 
+    @pytest.mark.long
+    async def test_the_reported_key_repeats_all_requests_of_a_command(self) -> None:
+        """The jobs were put, and the response was lost."""
+        async with ProxiedNode() as node:
+            put = ("jobs", "put", "t", "a", "b", "--endpoints", node.endpoint, "-o", "json")
+            node.swallowed = ""
+            code, _, err = await finish(*put, "--timeout", "1s")
+            assert code == 5
+            code, out, _ = await finish(*put, "--key", json.loads(err)["key"])
+            assert [each["job"] for each in json.loads(out)["answers"]] == [1, 2]
+
     @pytest.mark.parametrize(
         ("error", "code", "of_a_read"),
         [
@@ -309,6 +320,17 @@ class TestRequests:
             assert ran.out.split() == ["1", "2"]
         ran = shell.line("coterie jobs put mail other --key mine:0")
         assert (ran.code, "mine" in ran.err or "key" in ran.err) == (1, True)
+
+    def test_many_jobs_are_put_in_atomic_batches(
+        self, shell: Shell, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """The printed jobs are those of the first bodies, and the error is that of the refused job."""
+        monkeypatch.setattr("coterie.client.rpc.batches.COMMANDS_MAX", 2)
+        monkeypatch.setattr("coterie.api.limits.JOBS_MAX", 3)
+        ran = shell.line("coterie jobs put mail a b c d e -o name")
+        assert (ran.code, ran.out.split()) == (4, ["1", "2"])
+        assert shell.line("coterie jobs list mail -o name").out.split() == ["1", "2"]
+        assert shell.line("coterie jobs put mail a b --job-key k").code == 2
 
     def test_results_before_an_error_are_shown(self, shell: Shell) -> None:
         """The kicked jobs, and then the error."""

@@ -59,6 +59,8 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
         bodies[at : at + 1] = rows
     elif lines:
         raise click.UsageError("--lines needs standard input")
+    if values["key"] is not None and len(bodies) > 1:
+        raise click.UsageError("--job-key is unique; use it with one body")
     tube, after = values["dead_letter"], values.pop("after")
     if (tube is None) != (after is None):
         raise click.UsageError("--dead-letter and --after must be used together")
@@ -134,6 +136,9 @@ GROUP = PrimitiveCommand(
             ),
             prepare=with_bodies,
             one_request_per="body",
+            is_batched=True,
+            details="Up to 100 jobs are put at once, all or none. The command ends at the first "
+            "refusal; the jobs that it has printed are those of the first bodies.",
             columns=_COLUMNS,
             id_field="job",
             examples=(

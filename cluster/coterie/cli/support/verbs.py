@@ -38,8 +38,10 @@ from coterie.cli.support.options import (
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
-from coterie.client.rpc import operations
+from coterie.client.refusals import BatchRefused
+from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, new_key
+from coterie.client.rpc.retry import error_of
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -94,6 +96,7 @@ class Verb:
         footer: returns a text for standard error after a success, from the values of the parameters.
         success: returns whether the exit code is 0 instead of 1; or a field that must be true.
         one_request_per: parameter with several values; a request is sent for each value.
+        is_batched: several such requests are sent in atomic batches.
         prepare: completes the values of the parameters, for example from standard input.
         make_body: returns the request body if it differs from the parameters.
         run: sends the requests, and returns the response to show.
@@ -117,6 +120,7 @@ class Verb:
     footer: Callable[[BlockingClient, FieldValues], str] | None = None
     success: str | Callable[[FieldValues], bool] | None = None
     one_request_per: str | None = None
+    is_batched: bool = False
     prepare: Callable[[FieldValues], FieldValues] | None = None
     make_body: Callable[[FieldValues], FieldValues] | None = None
     run: Callable[[BlockingClient, Request], FieldValues] | None = None
@@ -308,7 +312,8 @@ def _execute(
     form = rendering.format_of(output)
     if verb.prepare is not None:
         values = verb.prepare(values)
-    requests = list(_requests(verb, values, request_key, is_stale))
+    key = None if verb.is_read or verb.is_repeatable else request_key or new_key()
+    requests = list(_requests(verb, values, key, is_stale))
     responses: list[FieldValues] = []
     client = blocking_client(endpoints, timeout_ms)
     reminder_text = f"{command}: no response yet; trying for {roughly(timeout_ms)}"
@@ -324,17 +329,14 @@ def _execute(
         if verb.is_read:
             check_one_cluster(endpoints)
         with progress_bar(verb.name) as progress:
-            for request in requests:
-                # A verb with `run` prints its own messages.
-                is_silent = request.wait_ms and verb.run is None
-                with showing_wait(endpoints, values) if is_silent else nullcontext():
-                    responses.append(send(client, request, verb, values))
+            for response in _responses(client, requests, verb, values, endpoints):
+                responses.append(response)
                 reminder.cancel()
                 if len(requests) > QUICK_REQUESTS_MAX:
                     progress(len(responses), len(requests))
     except CoterieError as error:
         show(verb, responses, form)
-        text = exits.describe(error, form, command=command, key=requests[len(responses)].key)
+        text = exits.describe(error, form, command=command, key=key)
         exit_with(exits.code_of(error, is_read=verb.is_read), text)
     finally:
         reminder.cancel()
@@ -350,7 +352,7 @@ def _execute(
 def _requests(
     verb: Verb, values: FieldValues, key: str | None, is_stale: bool
 ) -> Iterator[Request]:
-    """Yield the requests for these values of the parameters; without a key, each gets a random one."""
+    """Yield the requests for these values of the parameters."""
     if verb.one_request_per is None:
         yield _request(verb, values, key, is_stale)
         return
@@ -380,7 +382,7 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
         operation.method,
         operation.target(*names, **query),
         body if operation.method in {"POST", "PUT"} else None,
-        key=None if verb.is_read or verb.is_repeatable else key or new_key(),
+        key=key,
         wait_ms=values.get("wait") or 0,
         is_repeatable=verb.is_read or verb.is_repeatable,
         bearer=next(iter(locations["bearer"].values()), None),
@@ -394,6 +396,38 @@ def _api_value(parameter: CliParameter, value: Any) -> Any:
     if parameter.kind == "time":
         return f"{value}ms"
     return list(value) if isinstance(value, tuple) else value
+
+
+def _responses(
+    client: BlockingClient,
+    requests: Sequence[Request],
+    verb: Verb,
+    values: FieldValues,
+    endpoints: tuple[str, ...],
+) -> Iterator[FieldValues]:
+    """Send the requests, and yield the response to each."""
+    if verb.is_batched and len(requests) > 1:
+        yield from _send_batches(client, requests)
+        return
+    for request in requests:
+        # A verb with `run` prints its own messages.
+        is_silent = request.wait_ms and verb.run is None
+        with showing_wait(endpoints, values) if is_silent else nullcontext():
+            response = send(client, request, verb, values)
+        yield response
+
+
+def _send_batches(client: BlockingClient, requests: Sequence[Request]) -> Iterator[FieldValues]:
+    """Send the requests in atomic batches, each with the key of its first request."""
+    sent = 0
+    for commands in batches.split(requests):
+        batch = operations.run_batch(commands=commands, atomic=True)
+        try:
+            answers = client.call(replace(batch, key=requests[sent].key)).body["answers"]
+        except BatchRefused as error:
+            raise error_of(error.refusal["status"], error.refusal, "") from None
+        yield from (each["body"] for each in answers)
+        sent += len(commands)
 
 
 def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValues) -> FieldValues:
