@@ -58,6 +58,7 @@ def deterministic(world: World) -> Iterator[None]:
             "os.urandom": rng.randbytes,
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
             "coterie.client.rpc.backoff.random": SimpleNamespace(Random=lambda: rng),
+            "coterie.client.rpc.connection.random": SimpleNamespace(Random=lambda: rng),
             "aiohttp.connector.monotonic": lambda: world.now_us / SECOND,
         }.items():
             stack.enter_context(patch(target, value))
