@@ -142,7 +142,7 @@ fuzz: $(READY) ## our OpenAPI document against a real cluster, with many example
 	@$(BIN)/python -m tests.gateway.openapi_fuzz --examples $(EXAMPLES)
 
 .PHONY: bench
-bench: $(READY) programs ## compare with etcd, ZooKeeper, Redis and beanstalkd (ARGS="--only locks")
+bench: $(READY) programs ## compare with etcd and other systems (ARGS="--only locks")
 	@$(BIN)/python -m benchmarks.run $(ARGS)
 
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs

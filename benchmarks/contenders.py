@@ -15,12 +15,13 @@ import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks import processes, programs
 from jepsen.tools import debian_programs
@@ -45,22 +46,41 @@ class Seen:
     applied: int
 
 
+class Conditions(NamedTuple):
+    """Milliseconds that are added to each round trip between nodes, and to each sync."""
+
+    delay_ms: float = 0
+    sync_ms: float = 0
+
+    def __str__(self) -> str:
+        parts = (f"{self.delay_ms:g} ms between nodes", f"sync {self.sync_ms:g} ms")
+        return ", ".join(part for part, value in zip(parts, self, strict=True) if value)
+
+
+LOCAL = Conditions()
+
+
 class Contender(ABC):
     """A cluster whose nodes are numbered from 0.
 
     Attributes:
         warmup_s: time under load that it needs once to reach its speed.
+        peer_ports: at which the nodes listen for each other.
+        dialled_ports: to which they connect; those of a proxy if there is a delay.
     """
 
     name: str
     nodes = NODES
     warmup_s = 0.0
 
-    def __init__(self, folder: Path, rng: random.Random):
-        self.folder = folder / self.name
-        self.folder.mkdir()
+    def __init__(self, folder: Path, rng: random.Random, conditions: Conditions = LOCAL):
+        self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=folder))
         self.ports = processes.free_ports(self.nodes, rng)
-        self.peer_ports = processes.free_ports(self.nodes, rng)
+        self.peer_ports = self.dialled_ports = processes.free_ports(self.nodes, rng)
+        if conditions.delay_ms:
+            self.dialled_ports = processes.free_ports(self.nodes, rng)
+        self._conditions = conditions
+        self._proxy: subprocess.Popen[bytes] | None = None
         self._processes: list[subprocess.Popen[bytes] | None] = [None] * self.nodes
 
     @property
@@ -88,6 +108,10 @@ class Contender(ABC):
         """Return the port of a node for a client; see `load.Plan`."""
         return self.ports[number]
 
+    def python(self) -> str:
+        """Return the interpreter for its clients in Python."""
+        return sys.executable
+
     @classmethod
     def missing(cls) -> str | None:
         """Return the Debian packages to install; None if the system can run."""
@@ -109,6 +133,10 @@ class Contender(ABC):
 
     def start(self) -> int:
         """Start all nodes that are not running, and return the leader when all agree."""
+        if self._conditions.delay_ms and self._proxy is None:
+            ports = map("{}:{}".format, self.dialled_ports, self.peer_ports)
+            command = (str(programs.build("delay")), f"{self._conditions.delay_ms / 2}ms", *ports)
+            self._proxy = self._start_process(command, self.folder / "proxy.log")
         for number in range(self.nodes):
             if self._processes[number] is None:
                 self.start_node(number)
@@ -116,12 +144,13 @@ class Contender(ABC):
 
     def start_node(self, number: int) -> None:
         """Start a node with its existing data."""
-        self._processes[number] = processes.start(
-            self.command(number),
-            log=self.log(number),
-            environment=self.environment(),
-            folder=REPOSITORY,
-        )
+        command = self.command(number)
+        if self._conditions.sync_ms:
+            command = (str(programs.build("slowsync")), f"{self._conditions.sync_ms}ms", *command)
+        self._processes[number] = self._start_process(command, self.log(number))
+
+    def _start_process(self, command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+        return processes.start(command, log=log, environment=self.environment(), folder=REPOSITORY)
 
     def kill_node(self, number: int) -> None:
         """Kill a node."""
@@ -146,6 +175,9 @@ class Contender(ABC):
             if process is not None:
                 processes.end(process)
             self._processes[number] = None
+        if self._proxy is not None:
+            processes.end(self._proxy)
+            self._proxy = None
 
     def log(self, number: int) -> Path:
         """Return the log file of a node."""
@@ -227,7 +259,7 @@ class Contender(ABC):
 
 
 class Coterie(Contender):
-    """Three processes of `coterie serve`, with default settings and the front for beanstalkd."""
+    """Three voters and any learners of `coterie serve`, with default settings and the front for beanstalkd."""
 
     name = "coterie"
 
@@ -235,21 +267,25 @@ class Coterie(Contender):
         self,
         folder: Path,
         rng: random.Random,
+        conditions: Conditions = LOCAL,
         *,
+        learners: int = 0,
         checkout: Path = REPOSITORY,
         wrapper: Sequence[str] = (),
     ):
         """Create a cluster that is not running.
 
         Args:
-            checkout: has the code of the nodes and the SDK.
+            learners: their numbers follow those of the voters.
+            checkout: has the code of the nodes and the SDK, and perhaps its own `.venv`.
             wrapper: arguments for Python instead of `-m coterie`; `{node}` is the number of the
                 node.
         """
         if checkout != REPOSITORY:
             self.name = "other checkout"
-        super().__init__(folder, rng)
-        self._sources = str(checkout.resolve() / "cluster")
+        self.nodes = NODES + learners
+        super().__init__(folder, rng, conditions)
+        self._checkout = checkout.resolve()
         self._job_ports = processes.free_ports(self.nodes, rng)
         self._wrapper = wrapper or ("-m", "coterie")
         self._secret = secrets.token_hex(16)
@@ -261,17 +297,21 @@ class Coterie(Contender):
     def port_for(self, client: str, number: int) -> int:
         return (self._job_ports if client == "beanstalk" else self.ports)[number]
 
+    def python(self) -> str:
+        own = self._checkout / ".venv" / "bin" / "python"
+        return str(own) if own.exists() else sys.executable
+
     def environment(self) -> dict[str, str]:
         return {
             **super().environment(),
             "COTERIE_SECRET": self._secret,
-            "PYTHONPATH": self._sources,
+            "PYTHONPATH": str(self._checkout / "cluster"),
         }
 
     def command(self, number: int) -> Sequence[str]:
-        peers = ",".join(f"n{i}=127.0.0.1:{port}" for i, port in enumerate(self.peer_ports))
+        peers = ",".join(f"n{i}=127.0.0.1:{self.dialled_ports[i]}" for i in range(NODES))
         return (
-            sys.executable,
+            self.python(),
             *(part.format(node=number) for part in self._wrapper),
             "serve",
             *("--cluster", "bench"),
@@ -288,6 +328,10 @@ class Coterie(Contender):
         response = self.ask(number, "GET", "/v1/cluster")
         if response["cluster_id"] is None and number == 0:
             self.ask(number, "POST", "/v1/cluster/init", b"{}")
+        if response["cluster_id"] is None and number >= NODES:
+            address = f"127.0.0.1:{self.dialled_ports[number]}"
+            member = {"name": f"n{number}", "address": address, "voter": False}
+            self.ask(0, "POST", "/v1/cluster/members", json.dumps(member).encode())
         if response["leader"] is None or not response["ready"]:
             return None
         return Seen(response["node"], response["leader"], response["applied"])
@@ -307,18 +351,16 @@ class Etcd(Contender):
 
     def command(self, number: int) -> Sequence[str]:
         client = f"http://127.0.0.1:{self.ports[number]}"
-        peer = f"http://127.0.0.1:{self.peer_ports[number]}"
-        cluster = ",".join(
-            f"n{i}=http://127.0.0.1:{port}" for i, port in enumerate(self.peer_ports)
-        )
+        peers = [f"http://127.0.0.1:{port}" for port in self.dialled_ports]
+        cluster = ",".join(f"n{i}={peer}" for i, peer in enumerate(peers))
         return (
             str(programs.etcd()),
             *("--name", f"n{number}"),
             *("--data-dir", str(self.folder / f"n{number}")),
             *("--listen-client-urls", client),
             *("--advertise-client-urls", client),
-            *("--listen-peer-urls", peer),
-            *("--initial-advertise-peer-urls", peer),
+            *("--listen-peer-urls", f"http://127.0.0.1:{self.peer_ports[number]}"),
+            *("--initial-advertise-peer-urls", peers[number]),
             *("--initial-cluster", cluster),
             *("--initial-cluster-state", "new"),
             *("--initial-cluster-token", "bench"),
@@ -348,11 +390,14 @@ class ZooKeeper(Contender):
     warmup_s = 10.0  # For the compiler of the Java VM.
     _JARS = ("/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-nop.jar")
 
-    def __init__(self, folder: Path, rng: random.Random):
-        super().__init__(folder, rng)
-        ports = zip(self.peer_ports, processes.free_ports(self.nodes, rng), strict=True)
-        servers = [f"server.{i}=127.0.0.1:{log}:{votes}" for i, (log, votes) in enumerate(ports, 1)]
+    def __init__(self, folder: Path, rng: random.Random, conditions: Conditions = LOCAL):
+        super().__init__(folder, rng, conditions)
+        votes = processes.free_ports(self.nodes, rng)
         for number, port in enumerate(self.ports):
+            # A node listens at the ports of its own line.
+            logs = list(self.dialled_ports)
+            logs[number] = self.peer_ports[number]
+            servers = [f"server.{i + 1}=127.0.0.1:{logs[i]}:{votes[i]}" for i in range(self.nodes)]
             data = self.folder / f"n{number}"
             data.mkdir()
             (data / "myid").write_text(str(number + 1))

@@ -6,16 +6,28 @@ import math
 import os
 import platform
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterable, Sequence
 from importlib import metadata
 from pathlib import Path
-from time import perf_counter_ns
+from statistics import median
+from time import perf_counter_ns, strftime
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
     """Return the smallest value that is not exceeded by a share of all values (nearest rank)."""
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
+
+
+def spread(ratios: Sequence[float]) -> str:
+    """Return the median and the range."""
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def progress(text: str) -> None:
+    """Print a line that is not part of the report."""
+    print(text, file=sys.stderr, flush=True)
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -42,6 +54,7 @@ def machine(folder: Path, repository: Path) -> dict[str, object]:
     """Return a description of the machine: processor, kernel, disk, versions."""
     known = ("aiohttp", "cbor2", "msgspec", "pysyncobj", "uvloop")
     return {
+        "date": strftime("%Y-%m-%d"),
         "processors": os.cpu_count(),
         "processor": _processor(),
         "kernel": platform.release(),

@@ -1,8 +1,8 @@
 """The load generator for clients in Python: `python -m benchmarks.load PLAN`.
 
-`go/` has the same program for clients in Go. PLAN is a `Plan` as JSON. Each worker acquires and releases
-its own lock, again and again. The output has three lines: `started` after the warm-up, `ended`, and the
-latency of each acquire between the two, as a JSON array of nanoseconds. Any error ends the program.
+`go/` has the same programs for clients in Go. PLAN is a `Plan` as JSON. The output has three lines:
+`started` after the warm-up, `ended`, and a JSON array with an element for each cycle that finished between
+the two: the latency of its first request in nanoseconds. Any error ends the program.
 """
 
 # ruff: noqa: PLC0415 - each measurement imports only its own client
@@ -12,8 +12,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import random
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from dataclasses import dataclass
@@ -23,10 +24,10 @@ from typing import Any
 
 import uvloop
 
-Worker = Callable[[int, int], Awaitable[list[int]]]
-"""Runs until the second time, and returns its latencies since the first."""
+Worker = Callable[[Iterator[str], int, int], Awaitable[list[int]]]
+"""Locks the names until the second time, and returns its latencies since the first."""
 
-NewWorker = Callable[[str], Awaitable[Worker]]
+NewWorker = Callable[[], Awaitable[Worker]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,15 +35,22 @@ class Plan:
     """A measurement.
 
     Attributes:
-        client: key of CLIENTS, or of `clients` in `go/main.go`.
-        ports: worker i uses ports[i % len(ports)] of the loopback interface.
+        client: key of CLIENTS, or a client in Go, whose name starts with its folder in `go/`.
+        work: "lock", "contended" (all workers wait for one lock), "read" (of a held lock), "keepalive" or
+            "job". Clients in Python only have "lock", without pauses.
+        ports: the workers are spread evenly over these ports of the loopback interface.
         in_flight: number of workers.
+        pause_s: mean of the random pauses of a worker between its cycles.
+        same_names: each worker repeats one lock name, and clients in Go send no idempotency keys.
         warmup_s: time under load before the measurement of `seconds`.
     """
 
     client: str
+    work: str
     ports: list[int]
     in_flight: int
+    pause_s: float
+    same_names: bool
     seconds: float
     warmup_s: float
 
@@ -61,24 +69,37 @@ async def repeat(
         tasks.create_task(send(number, due_s))
 
 
+def _names(plan: Plan, worker: int) -> Iterator[str]:
+    while True:
+        yield f"bench-{worker}" if plan.same_names else f"order-{random.getrandbits(64):016x}"
+
+
 async def _cycle(
-    lock: Callable[[], AbstractAsyncContextManager], start: int, end: int
+    lock: Callable[[str], AbstractAsyncContextManager], names: Iterator[str], start: int, end: int
 ) -> list[int]:
     latencies = []
-    while (began := perf_counter_ns()) < end:
-        async with lock():
-            if began > start:
-                latencies.append(perf_counter_ns() - began)
-    return latencies
+    while True:
+        began = perf_counter_ns()
+        async with lock(next(names)):
+            latency = perf_counter_ns() - began
+        if (now := perf_counter_ns()) > end:
+            return latencies
+        if now > start:
+            latencies.append(latency)
 
 
-def _cycle_in_thread(lock: AbstractContextManager, start: int, end: int) -> list[int]:
+def _cycle_in_thread(
+    lock: Callable[[str], AbstractContextManager], names: Iterator[str], start: int, end: int
+) -> list[int]:
     latencies = []
-    while (began := perf_counter_ns()) < end:
-        with lock:
-            if began > start:
-                latencies.append(perf_counter_ns() - began)
-    return latencies
+    while True:
+        began = perf_counter_ns()
+        with lock(next(names)):
+            latency = perf_counter_ns() - began
+        if (now := perf_counter_ns()) > end:
+            return latencies
+        if now > start:
+            latencies.append(latency)
 
 
 async def _connect_sdk(address: str, stack: AsyncExitStack) -> NewWorker:
@@ -86,9 +107,9 @@ async def _connect_sdk(address: str, stack: AsyncExitStack) -> NewWorker:
 
     client = await stack.enter_async_context(Client(f"http://{address}"))
 
-    async def new_worker(name: str) -> Worker:
+    async def new_worker() -> Worker:
         session = await stack.enter_async_context(client.session(ttl="60s"))
-        return partial(_cycle, partial(session.lock, name))
+        return partial(_cycle, session.lock)
 
     return new_worker
 
@@ -98,9 +119,8 @@ async def _connect_redis(address: str, stack: AsyncExitStack) -> NewWorker:
 
     client = await stack.enter_async_context(Redis.from_url(f"redis://{address}"))
 
-    async def new_worker(name: str) -> Worker:
-        lock = client.lock(name, timeout=60)
-        return partial(_cycle, lambda: lock)
+    async def new_worker() -> Worker:
+        return partial(_cycle, partial(client.lock, timeout=60))
 
     return new_worker
 
@@ -112,8 +132,8 @@ async def _connect_kazoo(address: str, stack: AsyncExitStack) -> NewWorker:
     client.start()
     stack.callback(client.stop)
 
-    async def new_worker(name: str) -> Worker:
-        return partial(asyncio.to_thread, _cycle_in_thread, client.Lock(f"/{name}"))
+    async def new_worker() -> Worker:
+        return partial(asyncio.to_thread, _cycle_in_thread, lambda name: client.Lock(f"/{name}"))
 
     return new_worker
 
@@ -126,14 +146,17 @@ async def run(plan: Plan) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(plan.in_flight))
     async with AsyncExitStack() as stack:
         nodes = [await CLIENTS[plan.client](f"127.0.0.1:{port}", stack) for port in plan.ports]
-        workers = [await nodes[i % len(nodes)](f"bench-{i}") for i in range(plan.in_flight)]
+        workers = [await nodes[i % len(nodes)]() for i in range(plan.in_flight)]
         start = perf_counter_ns() + int(plan.warmup_s * 1e9)
         end = start + int(plan.seconds * 1e9)
-        running = asyncio.gather(*(worker(start, end) for worker in workers))
+        running = asyncio.gather(
+            *(worker(_names(plan, i), start, end) for i, worker in enumerate(workers))
+        )
         await asyncio.sleep(plan.warmup_s)
         print("started", flush=True)
-        latencies = await running
+        await asyncio.sleep((end - perf_counter_ns()) / 1e9)
         print("ended", flush=True)
+        latencies = await running
     print([latency for of_worker in latencies for latency in of_worker])
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
+_returned_ports: set[int] = set()
 
 
 def dies_with_us() -> Callable[[], None]:
@@ -65,7 +66,7 @@ def free_ports(count: int, rng: random.Random) -> list[int]:
     """Return free ports of the loopback interface, outside of the range for clients.
 
     A restarted node needs its old port. In the range for clients, another connection could use it
-    meanwhile.
+    meanwhile. No port is returned twice, because its node may not have started yet.
     """
     first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     found: list[int] = []
@@ -76,7 +77,8 @@ def free_ports(count: int, rng: random.Random) -> list[int]:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        if port not in found:
+        if port not in _returned_ports:
+            _returned_ports.add(port)
             found.append(port)
     return found
 

@@ -14,25 +14,26 @@ from collections import Counter
 from pathlib import Path
 
 from benchmarks import figures, throughput
-from benchmarks.contenders import NODES, Coterie
+from benchmarks.contenders import NODES, Conditions, Coterie
 
 _LAYER = re.compile(r"cluster/coterie/(\w+)/|/(pysyncobj)/")
 
 
 def measure(
-    folder: Path, checkout: Path, seconds: float, rng: random.Random
+    folder: Path, checkout: Path, seconds: float, rng: random.Random, conditions: Conditions
 ) -> dict[str, dict[str, float]]:
     """Return the calls per cycle by role and case, and by layer."""
     found = {}
-    for case in throughput.AT_LEADER:
+    for case in (throughput.Case(in_flight=64), throughput.Case(in_flight=1)):
         here = Path(tempfile.mkdtemp(dir=folder))
         wrapper = ("-m", "benchmarks.profiled_node", str(here / "{node}.prof"))
-        cluster = Coterie(here, rng, checkout=checkout, wrapper=wrapper)
+        cluster = Coterie(here, rng, conditions, checkout=checkout, wrapper=wrapper)
         try:
             leader = cluster.start()
             cluster.signal(signal.SIGRTMIN)
-            setup = throughput.Setup("Coterie", cluster, "coterie-http")
-            cycles = throughput.measure_one(setup, case, seconds, warmup_s=0).cycles_per_s * seconds
+            cell = throughput.measure(cluster, "coterie-http", case, seconds, warmup_s=0)
+            # The last cycle of each worker ends after the measurement.
+            cycles = cell.per_s * seconds + case.in_flight
             cluster.signal(signal.SIGRTMAX)
         finally:
             cluster.stop()

@@ -1,4 +1,4 @@
-"""Build etcd and the load generator in `go/`, in the versions of its `go.mod`."""
+"""Build etcd and the programs in `go/`, in the versions of its `go.mod`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from jepsen.tools.go_programs import build_package
 _MODULE = Path(__file__).parent / "go"
 
 
-def load_generator() -> Path:
-    """Return the load generator for clients in Go."""
-    return build_package(_MODULE, ".", "bench-load")
+def build(folder: str) -> Path:
+    """Return the program of a folder in `go/`."""
+    return build_package(_MODULE, f"./{folder}", f"bench-{folder}")
 
 
 def etcd() -> Path:
     """Return the server of etcd. The first build takes some minutes."""
-    return build_package(_MODULE, "go.etcd.io/etcd/server/v3", "bench-etcd")
+    return build_package(_MODULE, "go.etcd.io/etcd/server/v3", "bench-etcd-server")

@@ -1,51 +1,79 @@
-"""Run the benchmarks: `python -m benchmarks.run [--only NAME] [--seconds S] [--out FILE]`."""
+"""Run the benchmarks: `python -m benchmarks.run [--only NAME] [--seconds S] [--out FOLDER]`."""
 
 from __future__ import annotations
 
 import argparse
-import json
 import random
-import secrets
 import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NoReturn
 
 from benchmarks import (
+    comparisons,
     failover,
     figures,
+    learners,
     machine,
     machine_restart,
     processes,
     profiles,
+    results,
     throughput,
     ttl,
 )
-from benchmarks.contenders import REPOSITORY, Beanstalkd, Contender, Coterie, Etcd, Redis, ZooKeeper
-from benchmarks.throughput import AT_LEADER, CASES, Setup
+from benchmarks.contenders import REPOSITORY, Conditions, Contender, Coterie, Etcd, ZooKeeper
+from benchmarks.results import Ratio, Result
 
 SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
+    **dict.fromkeys(comparisons.ROWS, ()),
+    "learners": (),
     "idle": (Coterie, Etcd, ZooKeeper),
-    "locks": (Coterie, Etcd, ZooKeeper, Redis),
-    "jobs": (Coterie, Beanstalkd),
     "ttl": (Coterie,),
     "failover": (Coterie, Etcd),
     "handover": (Coterie, Etcd),
-    "cpu": (Coterie,),
     "machine": (),
     "restart": (),
     "profile": (),
 }
-"""The benchmarks, and the systems that must run for each."""
+"""The benchmarks, and the systems that they share. Those without any start their own."""
 
-DEFAULT_NAMES = ("idle", "locks", "jobs", "ttl", "failover", "handover")
+DEFAULT_NAMES = (*comparisons.ROWS, "learners", "idle", "ttl", "failover", "handover")
+VARIATIONS = ("alone", "beside", "delay", "sync", "same_names")
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs", "overlayfs")
 SETTLE_S = 1.0
+
+
+class Report:
+    """Prints and saves the result of each benchmark as soon as it is complete."""
+
+    def __init__(self, options: argparse.Namespace, facts: dict[str, object]) -> None:
+        self.ratios: list[Ratio] = []
+        self._options = options
+        self._facts = facts
+        self.variations = [
+            f"--{name.replace('_', '-')}" + ("" if value is True else f" {value}")
+            for name in VARIATIONS
+            if (value := getattr(options, name))
+        ]
+
+    def add(self, name: str, text: str, values: object, ratios: Sequence[Ratio] = ()) -> None:
+        """Add the result of a benchmark; see `Result`."""
+        _echo(name, text)
+        self.ratios += ratios
+        Result(
+            machine=self._facts,
+            variations=self.variations,
+            rounds=self._options.rounds,
+            seconds=self._options.seconds,
+            text=text,
+            ratios=list(ratios),
+            values=values,
+        ).save(self._options.out, name)
 
 
 def main() -> None:
@@ -58,12 +86,15 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="coterie-bench-", dir=options.folder) as name:
         folder = Path(name)
         facts = figures.machine(folder, REPOSITORY)
+        facts["realtime"] = options.realtime
+        report = Report(options, facts)
+        _echo_machine(facts, report.variations)
         try:
-            report = _run(options, folder, facts)
+            _run(options, folder, report)
         except KeyboardInterrupt:
             sys.exit("interrupted; every process has been ended")
-    options.out.parent.mkdir(parents=True, exist_ok=True)
-    options.out.write_text(json.dumps(report, indent=1, default=asdict))
+    if report.ratios:
+        _echo("Ratios", results.table(report.ratios))
     print(f"\nfigures: {options.out}")
 
 
@@ -74,14 +105,23 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--only", action="append", choices=SYSTEMS, help="may be given repeatedly")
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement [2]")
-    parser.add_argument("--rounds", type=int, default=3, help="of lock and job cycles [3]")
+    parser.add_argument("--rounds", type=int, default=4, help="each has new clusters [4]")
     parser.add_argument("--kills", type=int, default=20, help="kills, and hand-overs [20]")
     parser.add_argument("--alone", action="store_true", help="without other systems")
     parser.add_argument(
         "--beside",
         type=Path,
         metavar="CHECKOUT",
-        help="another version of Coterie, for cpu and profile",
+        help="compare with another version of Coterie instead of other systems",
+    )
+    parser.add_argument(
+        "--delay", type=float, default=0, metavar="MS", help="add to each round trip between nodes"
+    )
+    parser.add_argument("--sync", type=float, default=0, metavar="MS", help="add to each sync")
+    parser.add_argument(
+        "--same-names",
+        action="store_true",
+        help="repeat the lock names; clients in Go send no idempotency keys",
     )
     parser.add_argument(
         "--realtime",
@@ -94,8 +134,9 @@ def _options() -> argparse.Namespace:
     parser.add_argument(
         "--out",
         type=Path,
-        default=REPOSITORY / "benchmarks" / "results" / "bench.json",
-        help="JSON file [benchmarks/results/bench.json]",
+        default=results.FOLDER,
+        metavar="FOLDER",
+        help="for a JSON file of each benchmark [benchmarks/results]",
     )
     options = parser.parse_args()
     if options.beside and not (options.beside / "cluster" / "coterie").is_dir():
@@ -105,74 +146,61 @@ def _options() -> argparse.Namespace:
     return options
 
 
-def _run(options: argparse.Namespace, folder: Path, facts: dict[str, object]) -> dict[str, Any]:
+def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
     names = options.only or DEFAULT_NAMES
-    rng = random.Random(secrets.randbits(64))
-    facts["realtime"] = options.realtime
+    rng, added = random.Random(), Conditions(options.delay, options.sync)
+    runner = comparisons.Runner(
+        folder, rng, options.seconds, options.rounds, added, options.same_names
+    )
+    for name, own in comparisons.ROWS.items():
+        if name in names:
+            rows = comparisons.beside(own, options.beside) if options.beside else own
+            runs = [row.run(setup) for row in rows for setup in (row.other, row.ours)]
+            kinds = _usable((run.setup.kind for run in runs), options)
+            rounds = runner.measure(run for run in runs if run.setup.kind in kinds)
+            ratios = comparisons.ratios(rows, rounds)
+            report.add(name, comparisons.report(rounds), _by_title(rounds), ratios)
+    if "learners" in names:
+        rounds = runner.measure(learners.RUNS.values())
+        report.add("learners", learners.report(rounds), _by_title(rounds))
     with ExitStack() as stack:
-        kinds = dict.fromkeys(kind for name in names for kind in SYSTEMS[name])
-        systems = {kind: kind(folder, rng) for kind in kinds if _is_used(kind, options)}
-        others = (
-            [Coterie(folder, rng, checkout=options.beside)]
-            if options.beside and "cpu" in names
-            else []
-        )
-        running = [*others, *systems.values()]
+        kinds = _usable((kind for name in names for kind in SYSTEMS[name]), options)
+        systems = {kind: kind(folder, rng, added) for kind in kinds}
+        running = list(systems.values())
+        if options.beside and "idle" in names:
+            running.append(Coterie(folder, rng, added, checkout=options.beside))
         for contender in running:
             stack.callback(contender.stop)
-            _progress(f"starting {contender.name}")
             contender.start()
-        versions = [contender.version for contender in running]
-        report: dict[str, Any] = {"machine": facts, "versions": versions}
-        _echo_machine(facts, versions)
+            figures.progress(f"started {contender.version}")
         time.sleep(SETTLE_S)
-        if "idle" in names or "cpu" in names:
-            report["idle"] = throughput.measure_idle(running)
-            _echo("Idle", throughput.report_idle(report["idle"]))
-        for name, title, setups in (
-            ("locks", "Lock cycles", _LOCKS),
-            ("jobs", "Job cycles", _JOBS),
-        ):
-            if name in names:
-                report[name] = _cycles(options, _setups(setups, systems))
-                _echo(title, throughput.report(report[name]))
-        if "cpu" in names:
-            report["cpu"] = _cpu(options, [*others, systems[Coterie]])
+        if "idle" in names:
+            idle = throughput.measure_idle(running)
+            report.add("idle", throughput.report_idle(idle), idle)
         contenders = [systems[kind] for kind in SYSTEMS["failover"] if kind in systems]
         if "ttl" in names:
-            report["endings"] = ttl.measure(contenders[0], rng)
-            _echo("Time to live", ttl.report(report["endings"]))
+            endings = ttl.measure(systems[Coterie], rng)
+            report.add("ttl", ttl.report(endings), endings)
         if "handover" in names:
-            _alternate(options, contenders, report, "handovers", failover.hand_over)
-            _echo("Hand-over", failover.report_pauses(report["handovers"], _named(contenders)))
+            pauses = _alternate(options, contenders, failover.hand_over)
+            report.add("handover", failover.report_pauses(pauses, _named(contenders)), pauses)
         if "failover" in names:
-            _alternate(options, contenders, report, "kills", failover.kill_leader)
-            _echo("Unavailability", failover.report_gaps(report["kills"], _named(contenders)))
+            gaps = _alternate(options, contenders, failover.kill_leader)
+            report.add("failover", failover.report_gaps(gaps, _named(contenders)), gaps)
     if "machine" in names:
-        report["costs"] = machine.measure(_progress)
-        _echo("The state", machine.report(report["costs"]))
+        costs = machine.measure(figures.progress)
+        report.add("machine", machine.report(costs), costs)
     if "restart" in names:
-        report["restarts"] = [machine_restart.measure(folder, _progress)]
-        _echo("A node with a million jobs", machine_restart.report(report["restarts"][0]))
+        restart = machine_restart.measure(folder, figures.progress)
+        report.add("restart", machine_restart.report(restart), restart)
     if "profile" in names:
         for checkout in filter(None, (options.beside, REPOSITORY)):
-            report["profile"] = profiles.measure(folder, checkout, options.seconds, rng)
-            _echo(f"Profile of {checkout}", profiles.report(report["profile"]))
-    return report
+            calls = profiles.measure(folder, checkout, options.seconds, rng, added)
+            report.add("profile", f"{checkout}:\n\n{profiles.report(calls)}", calls)
 
 
-# As `Setup`. The others are compared with the first one.
-_LOCKS = (
-    ("{version}, Go client", Etcd, "etcd", CASES),
-    ("Coterie, HTTP from Go", Coterie, "coterie-http", CASES),
-    ("Coterie, Python SDK", Coterie, "coterie-sdk", CASES),
-    ("{version}, kazoo", ZooKeeper, "kazoo", AT_LEADER),
-    ("{version}, redis-py (not replicated, no sync)", Redis, "redis-py", AT_LEADER),
-)
-_JOBS = (
-    ("{version} -f0 (not replicated)", Beanstalkd, "beanstalk", AT_LEADER),
-    ("Coterie, same client", Coterie, "beanstalk", AT_LEADER),
-)
+def _usable(kinds: Iterable[type[Contender]], options: argparse.Namespace) -> list[type[Contender]]:
+    return [kind for kind in dict.fromkeys(kinds) if _is_used(kind, options)]
 
 
 def _is_used(kind: type[Contender], options: argparse.Namespace) -> bool:
@@ -183,52 +211,29 @@ def _is_used(kind: type[Contender], options: argparse.Namespace) -> bool:
     return not packages
 
 
-def _setups(rows: Sequence[tuple], systems: dict[type[Contender], Contender]) -> list[Setup]:
-    return [
-        Setup(title.format(version=systems[kind].version), systems[kind], client, cases)
-        for title, kind, client, cases in rows
-        if kind in systems
-    ]
-
-
-def _cycles(options: argparse.Namespace, setups: Sequence[Setup]) -> list[throughput.Cell]:
-    cells = []
-    for cell in throughput.measure(setups, seconds=options.seconds, rounds=options.rounds):
-        cells.append(cell)
-        _progress(f"{cell.title}, {cell.case}: {cell.cycles_per_s:,.0f} cycles/s")
-    return cells
-
-
-def _cpu(options: argparse.Namespace, versions: Sequence[Contender]) -> dict[str, object]:
-    found = {}
-    for client, cases in (("coterie-http", AT_LEADER), ("coterie-sdk", CASES[:1])):
-        found[client] = _cycles(options, [Setup(one.name, one, client, cases) for one in versions])
-        compared = ("leader_us", "follower_us", "cycles_per_s")
-        _echo(f"CPU time with {client}", throughput.report(found[client], compared))
-    return found
+def _by_title(rounds: comparisons.Rounds) -> dict[str, object]:
+    return {str(run): cells for run, cells in rounds.items()}
 
 
 def _alternate(
     options: argparse.Namespace,
     contenders: Sequence[Contender],
-    report: dict[str, Any],
-    key: str,
     measure: Callable[[Contender, int], Any],
-) -> None:
-    report[key] = []
+) -> list[Any]:
+    found = []
     for number in range(options.kills):
         for contender in contenders:
-            report[key].append(measure(contender, number))
-            _progress(f"{key} {report[key][-1]}")
+            found.append(measure(contender, number))
+            figures.progress(str(found[-1]))
+    return found
 
 
 def _named(contenders: Sequence[Contender]) -> list[str]:
     return [contender.name for contender in contenders]
 
 
-def _echo_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
-    print("# Benchmarks\n")
-    print(f"- {', '.join(versions)}")
+def _echo_machine(facts: dict[str, object], variations: Sequence[str]) -> None:
+    print("# Benchmarks", *variations, end="\n\n")
     for key, value in facts.items():
         print(f"- {key.replace('_', ' ')}: {value}")
     if facts["file_system"] in MEMORY_FILE_SYSTEMS:
@@ -240,10 +245,6 @@ def _echo_machine(facts: dict[str, object], versions: Sequence[str]) -> None:
 
 def _echo(title: str, text: str) -> None:
     print(f"\n## {title}\n\n{text}", flush=True)
-
-
-def _progress(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
 
 
 def _interrupt(_number: int, _frame: object) -> NoReturn:

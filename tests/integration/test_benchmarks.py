@@ -1,31 +1,101 @@
-"""The benchmarks can start a cluster, and compute their ratios correctly."""
+"""The benchmarks can run each load of Coterie, and publish correct ratios. They do not start etcd."""
 
 from __future__ import annotations
 
+import os
 import random
+from dataclasses import fields
 from pathlib import Path
+from xml.etree import ElementTree as ET
 
-from benchmarks import throughput
-from benchmarks.contenders import Coterie
+import click
+import msgspec
+import pytest
 
-
-def cell(title: str, cycles_per_s: float) -> throughput.Cell:
-    """Return a measurement with 64 in flight."""
-    rest = dict.fromkeys(("p50_ms", "p99_ms", "leader_us", "follower_us", "client_us", "others"), 1)
-    return throughput.Cell(title=title, case=throughput.CASES[0], cycles_per_s=cycles_per_s, **rest)
-
-
-def test_ratios_compare_measurements_of_the_same_round() -> None:
-    """The order is reversed in the second round, in which the machine is ten times faster."""
-    cells = [cell("etcd", 100), cell("Coterie", 200), cell("Coterie", 3_000), cell("etcd", 1_000)]
-    assert "| Coterie | 2.50 (2.00 to 3.00) |" in throughput.report(cells)
+from benchmarks import comparisons, learners, programs, publish, results
+from benchmarks.comparisons import ROWS, Run, Runner
+from benchmarks.contenders import REPOSITORY, Conditions
+from benchmarks.throughput import Cell
+from jepsen.tools.go_programs import CannotBuildError
 
 
-def test_the_cluster_of_the_benchmarks_starts(tmp_path: Path, rng: random.Random) -> None:
-    """Its command line must follow changes of the settings."""
-    cluster = Coterie(tmp_path, rng)
+def cell(value: float) -> Cell:
+    """Return a measurement in which all numbers are equal."""
+    return Cell(**{field.name: value for field in fields(Cell)} | {"version": "1.0"})
+
+
+def result(text: str, ratios: list[results.Ratio]) -> results.Result:
+    """Return a result of two rounds."""
+    machine = {"date": "today", "commit": "abc", "processors": 2, "processor": "Z80"}
+    return results.Result(
+        machine=machine, variations=[], rounds=2, seconds=1, text=text, ratios=ratios, values=[]
+    )
+
+
+def test_each_load_runs_with_a_learner_delay_and_slow_syncs(
+    tmp_path: Path, rng: random.Random
+) -> None:
+    """The command line of the nodes and the clients in Go must follow changes of Coterie."""
     try:
-        assert cluster.start() in range(3)
-        assert cluster.version.startswith("Coterie ")
-    finally:
-        cluster.stop()
+        programs.build("coterie")
+    except CannotBuildError as why:
+        if os.environ.get("CI"):
+            raise
+        pytest.skip(f"the benchmarks need Go 1.26: {why}")
+    planned = [row.run(row.ours) for rows in ROWS.values() for row in rows]
+    # All on one cluster, to save time.
+    runs = [
+        Run(setup._replace(title="", options=(("learners", 1),)), case._replace(in_flight=3))
+        for setup, case, _ in (*planned, *learners.RUNS.values())
+    ]
+    runner = Runner(tmp_path, rng, seconds=0.1, rounds=1, added=Conditions(delay_ms=6, sync_ms=6))
+
+    rounds = runner.measure(runs)
+
+    assert rounds.keys() == set(runs)
+    for run, [measured] in rounds.items():
+        # A busy machine can only add to these times. A read needs no sync.
+        assert measured.p50_ms >= (6 if run.case.work == "read" else 12), run
+        assert 0 < measured.learner_us <= measured.busiest_us
+
+
+def test_another_checkout_replaces_the_other_systems() -> None:
+    rows = comparisons.beside(ROWS["locks"], Path("old"))
+    assert {(row.other.client, row.other.options) for row in rows} == {
+        (row.ours.client, (("checkout", Path("old")),)) for row in ROWS["locks"]
+    }
+    assert {row.field for row in rows} == {"per_s", "leader_us"}
+
+
+def test_results_of_separate_runs_are_published_together(tmp_path: Path) -> None:
+    """In the second round, the machine is ten times faster."""
+    for name, rows in ROWS.items():
+        rounds = {row.run(row.ours): [cell(200), cell(3_000)] for row in rows}
+        rounds |= {row.run(row.other): [cell(100), cell(1_000)] for row in rows}
+        result(comparisons.report(rounds), comparisons.ratios(rows, rounds)).save(tmp_path, name)
+    rounds = {
+        run: [cell(50 if run.case.at == "the learners" else 100)] for run in learners.RUNS.values()
+    }
+    result(learners.report(rounds), []).save(tmp_path, "learners")
+    for file in (*publish.PAGES, publish.CHART):
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).write_text((REPOSITORY / file).read_text())
+
+    publish.publish(results.read(tmp_path, publish.PUBLISHED), tmp_path)
+
+    benchmarks, sizing = ((tmp_path / page).read_text() for page in publish.PAGES)
+    assert benchmarks.count("| 1,600 | 550 | 2.50 (2.00 to 3.00) |") == sum(map(len, ROWS.values()))
+    assert benchmarks.count("today, commit abc") == len(ROWS)
+    assert "| 50.0 | 0.50 (0.50 to 0.50) |" in sizing
+    assert "| lock cycle | 4 learners | 20,000 | 10,000 | 50 |" in sizing
+    charted = [row for name in publish.CHARTED for row in ROWS.get(name, ())]
+    groups = ET.parse(tmp_path / publish.CHART).findall("{*}g")
+    assert sorted(group.get("class") for group in groups) == sorted(
+        "ahead" if row.field.startswith("per_") else "behind" for row in charted
+    )
+
+
+def test_results_with_other_conditions_are_not_published(tmp_path: Path) -> None:
+    slow = msgspec.structs.replace(result("", []), variations=["--delay 5"])
+    with pytest.raises(click.ClickException, match="locks was measured with --delay 5"):
+        publish.publish({"locks": slow}, tmp_path)

@@ -1,0 +1,69 @@
+"""Put the saved results into the chart and the pages: `python -m benchmarks.publish [FOLDER]`.
+
+A page marks each place for figures with `<!-- figures: NAME -->` and `<!-- end of figures -->`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from benchmarks import chart, results
+from benchmarks.contenders import REPOSITORY
+from benchmarks.results import Result
+
+PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")
+CHART = "docs/pages/assets/benchmarks.svg"
+CHARTED = ("locks", "network", "operations", "workers")
+COMPARED = (*CHARTED, "others")
+PUBLISHED = (*COMPARED, "learners")
+
+_PLACE = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+
+
+def publish(saved: Mapping[str, Result], root: Path) -> None:
+    """Write the chart and the pages of a checkout. A place without a result keeps its figures."""
+    for name, result in saved.items():
+        if result.variations:
+            options = " ".join(result.variations)
+            raise click.ClickException(f"{name} was measured with {options}; repeat it without")
+    texts = {name: f"{result.text}\n\n{_origin(result)}" for name, result in saved.items()}
+    if compared := [saved[name] for name in COMPARED if name in saved]:
+        texts["ratios"] = results.table(ratio for result in compared for ratio in result.ratios)
+    if charted := [saved[name] for name in CHARTED if name in saved]:
+        ratios = [ratio for result in charted for ratio in result.ratios]
+        origins = list(dict.fromkeys(map(_origin, charted)))
+        (root / CHART).write_text(chart.draw(ratios, origins))
+
+    def fill(place: re.Match[str]) -> str:
+        start, name, end = place.groups()
+        return f"{start}\n{texts[name]}\n\n{end}" if name in texts else place[0]
+
+    for page in PAGES:
+        (root / page).write_text(_PLACE.sub(fill, (root / page).read_text()))
+
+
+def _origin(result: Result) -> str:
+    """Return when and where a result was measured."""
+    facts = result.machine
+    return (
+        f"{facts['date']}, commit {facts['commit']}, {result.rounds} rounds of {result.seconds:g} s; "
+        f"all processes on {facts['processors']} cores of {facts['processor']}."
+    )
+
+
+@click.command(help=__doc__)
+@click.argument("folder", type=click.Path(exists=True, path_type=Path), default=results.FOLDER)
+def main(folder: Path) -> None:
+    """Publish the results in a folder, and name those that are missing."""
+    saved = results.read(folder, PUBLISHED)
+    publish(saved, REPOSITORY)
+    if missing := [name for name in PUBLISHED if name not in saved]:
+        click.echo(f"warning: no results of {', '.join(missing)}", err=True)
+
+
+if __name__ == "__main__":
+    main()
