@@ -173,8 +173,7 @@ class Runner(NamedTuple):
                     stack.callback(cluster.stop)
                     stack.callback(cluster.signal, signal.SIGKILL)  # A shutdown takes seconds.
                     cluster.start()
-                    if cluster.warmup_s:
-                        throughput.measure(cluster, client, MANY, cluster.warmup_s, warmup_s=0)
+                    throughput.measure(cluster, client, MANY, cluster.warmup_s, warmup_s=0)
             for run in runs:
                 _, kind, client, options = run.setup
                 case = run.case._replace(same_names=self.same_names)

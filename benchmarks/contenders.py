@@ -71,7 +71,7 @@ class Contender(ABC):
 
     name: str
     nodes = NODES
-    warmup_s = 0.0
+    warmup_s = 0.5
 
     def __init__(self, folder: Path, rng: random.Random, conditions: Conditions = LOCAL):
         self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=folder))

@@ -105,7 +105,7 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--only", action="append", choices=SYSTEMS, help="may be given repeatedly")
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement [2]")
-    parser.add_argument("--rounds", type=int, default=4, help="each has new clusters [4]")
+    parser.add_argument("--rounds", type=int, default=3, help="each has new clusters [3]")
     parser.add_argument("--kills", type=int, default=20, help="kills, and hand-overs [20]")
     parser.add_argument("--alone", action="store_true", help="without other systems")
     parser.add_argument(
