@@ -104,7 +104,8 @@ ROWS = {
     "operations": (
         Row("hand-overs/s of one lock between 64 clients", CHANNEL, ETCD, Case("contended")),
         Row("linearizable reads per CPU second", CHANNEL, ETCD, Case("read"), "per_cpu_s"),
-        Row("leader's CPU µs per keepalive", CHANNEL, ETCD, Case("keepalive"), "leader_us"),
+        Row("leader's CPU µs per keepalive, 64 in flight", CHANNEL, ETCD, Case("keepalive"), "leader_us"),
+        Row("the same with 512 in flight", CHANNEL, ETCD, Case("keepalive", 512), "leader_us"),
     ),
     "others": tuple(
         Row(f"{title}, {case.in_flight} in flight", ours, other, case._replace(work=work))
