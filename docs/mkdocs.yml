@@ -159,6 +159,7 @@ nav:
       - recipes/deployments.md
   - Operations:
       - operations.md
+      - sizing.md
       - containers.md
       - kubernetes-restore.md
       - rehearsal.md
