@@ -56,7 +56,7 @@ long: toxiproxy programs ## the slow tests: partitions, most real clusters, brow
 
 # One at a time: with other tests beside them, the nodes would get too little of the processors.
 .PHONY: floods
-floods: $(READY) ## hostile clients beside a tenant with a short lease, and a thousand watchers; CI runs them too
+floods: $(READY) ## hostile clients beside a tenant with a short lease, and other tests at full load; CI runs them too
 	@$(BIN)/python -m pytest -m floods tests/integration $(ARGS)
 
 .PHONY: unit
@@ -142,7 +142,7 @@ fuzz: $(READY) ## our OpenAPI document against a real cluster, with many example
 	@$(BIN)/python -m tests.gateway.openapi_fuzz --examples $(EXAMPLES)
 
 .PHONY: bench
-bench: $(READY) programs ## compare with etcd, ZooKeeper, Redis and beanstalkd (ARGS="--only locks")
+bench: $(READY) programs ## compare with etcd and other systems (ARGS="--only locks")
 	@$(BIN)/python -m benchmarks.run $(ARGS)
 
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs

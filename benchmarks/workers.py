@@ -24,7 +24,8 @@ from statistics import median
 from typing import NamedTuple
 
 from benchmarks import figures, processes
-from benchmarks.contenders import REPOSITORY, Contender, Coterie, Redis
+from benchmarks.contenders import LOCAL, REPOSITORY, Conditions, Contender, Coterie, Redis
+from benchmarks.results import Ratio
 
 # A measurement has this number of jobs for each of its seconds, and a fifth more for the warm-up.
 JOBS_PER_S = 5_000
@@ -92,20 +93,27 @@ class Cell:
 
 
 def measure(
-    folder: Path, *, seconds: float, rounds: int, beside: Path | None, with_dramatiq: bool
+    folder: Path,
+    *,
+    seconds: float,
+    rounds: int,
+    beside: Path | None,
+    with_dramatiq: bool,
+    added: Conditions = LOCAL,
 ) -> Iterator[Cell]:
-    """Start the systems, and run all measurements in turns."""
-    folder, rng = folder / "workers", random.Random()
-    folder.mkdir()
-    setups = [Setup(SyncedRedis(folder, rng), "dramatiq", 16)] if with_dramatiq else []
-    versions = [Coterie(folder, rng, checkout=each) for each in (beside, REPOSITORY) if each]
-    for client, concurrency in (("sync", 16), ("asyncio", 30), ("asyncio", 100)):
-        setups += [Setup(version, client, concurrency) for version in versions]
-    with ExitStack() as stack:
-        for contender in dict.fromkeys(setup.contender for setup in setups):
-            stack.callback(contender.stop)
-            contender.start()
-        for number in range(rounds):
+    """Run all measurements in turns, with new clusters in each round."""
+    rng = random.Random()
+    for number in range(rounds):
+        setups = [Setup(SyncedRedis(folder, rng, added), "dramatiq", 16)] if with_dramatiq else []
+        versions = [
+            Coterie(folder, rng, added, checkout=each) for each in (beside, REPOSITORY) if each
+        ]
+        for client, concurrency in (("sync", 16), ("asyncio", 30), ("asyncio", 100)):
+            setups += [Setup(version, client, concurrency) for version in versions]
+        with ExitStack() as stack:
+            for contender in dict.fromkeys(setup.contender for setup in setups):
+                stack.callback(contender.stop)
+                contender.start()
             for setup in reversed(setups) if number % 2 else setups:
                 is_newer = setup.contender in versions[1:]
                 baseline = str(setup._replace(contender=versions[0])) if is_newer else None
@@ -144,6 +152,25 @@ def _measure_one(setup: Setup, jobs: int, baseline: str | None) -> Cell:
     )
 
 
+def ratios(cells: Sequence[Cell]) -> list[Ratio]:
+    """Return the jobs per second of this checkout's workers beside Dramatiq, if that was measured."""
+    rates: dict[str, list[float]] = {}
+    for cell in cells:
+        rates.setdefault(cell.title, []).append(cell.jobs_per_s)
+    return [
+        Ratio(
+            title=title.replace(Coterie.name, "jobs/s of a worker"),
+            beside="Dramatiq, synced Redis",
+            ours=ours,
+            theirs=theirs,
+        )
+        for other, theirs in rates.items()
+        if other.startswith(SyncedRedis.name)
+        for title, ours in rates.items()
+        if title.startswith(Coterie.name)
+    ]
+
+
 _FIELDS = {
     "jobs_per_s": ("jobs/s", ",.0f"),
     "worker_us": ("CPU µs per job, worker", ".0f"),
@@ -162,7 +189,7 @@ def report(cells: Sequence[Cell]) -> str:
     def ratio(title: str, base: str | None) -> str:
         pairs = zip(rounds[title], rounds.get(base, ()), strict=False)
         ratios = [cell.jobs_per_s / other.jobs_per_s for cell, other in pairs]
-        return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else ""
+        return figures.spread(ratios) if ratios else ""
 
     def medians(own: list[Cell]) -> Iterator[str]:
         for field, (_, spec) in _FIELDS.items():
