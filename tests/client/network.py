@@ -23,6 +23,7 @@ class Proxy:
         is_silent: accept new connections, and return nothing.
         on_response: called with each response, except to a handshake. If it returns False, the response is
             lost, and the connection is closed.
+        delay_s: of each such response.
     """
 
     def __init__(self, to: str) -> None:
@@ -32,6 +33,7 @@ class Proxy:
         self._open: set[asyncio.Task[None]] = set()
         self._forgotten: set[asyncio.Task[None]] = set()
         self.opened = 0
+        self.delay_s = 0.0
         self.is_silent = False
         self.on_response: Callable[[], bool] = lambda: True
         self.endpoint = ""
@@ -96,6 +98,8 @@ class Proxy:
         while data := await source.read(65_536):
             if not data.startswith(b"HTTP/1.1 101") and not passes():
                 raise ConnectionResetError
+            if self.delay_s and passes is self.on_response and not data.startswith(b"HTTP/1.1 101"):
+                await asyncio.sleep(self.delay_s)
             if connection not in self._forgotten:
                 to.write(data)
                 await to.drain()

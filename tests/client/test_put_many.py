@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
 from collections.abc import AsyncIterator
 from typing import Any
@@ -14,8 +15,11 @@ from coterie.api.batch import Batch
 from coterie.client.aio import Client
 from coterie.client.rpc import batches
 from coterie.testing.served_node import ServedNode
+from tests.cli.running import finish
 from tests.client.adapter import either_client
 from tests.client.network import Proxy
+from tests.gateway.auth import test_access
+from tests.gateway.conftest import MakeApi, make_api  # noqa: F401 - a fixture
 
 
 @pytest.fixture(params=["asyncio", "sync"])
@@ -76,7 +80,7 @@ async def test_nothing_is_sent_after_a_failed_request(
 ) -> None:
     """A body that is too large makes the whole request invalid."""
     monkeypatch.setattr(batches, "COMMANDS_MAX", 2)
-    with pytest.raises(PutIncomplete) as caught:
+    with pytest.raises(PutIncomplete, match=r"request for bodies\[2:4\]") as caught:
         await tube.put_many(["a", "b", "c", "x" * 70_000, "e"])
     assert codes_of(caught.value) == ["put", "put", "too_large", "too_large", "not_sent"]
     assert (await tube.show()).ready == 2
@@ -89,6 +93,8 @@ async def test_invalid_arguments_put_no_job(served: ServedNode, tube: Any) -> No
         await tube.put_many("text")
     with pytest.raises(ValueError, match="keys"):
         await tube.put_many(["a", "b"], keys=["a"])
+    with pytest.raises(TypeError, match="keys"):
+        await tube.put_many(["a", "b"], keys="ab")
     assert batch_sizes(served) == []
 
 
@@ -98,3 +104,20 @@ async def test_a_lost_response_puts_no_job_twice(served: ServedNode) -> None:
         put = await client.tube("t").put_many(["a", "b"])
     assert batch_sizes(served) == [2, 2]
     assert [each.job for each in put] == [1, 2]
+
+
+@pytest.mark.long
+async def test_a_low_rate_only_slows_it_down(make_api: MakeApi) -> None:  # noqa: F811 - the fixture
+    """The pause after a full batch is longer than the timeout. The same holds for the command line."""
+    api, root = await test_access.guarded(make_api)
+    for name in ("ann", "bob"):
+        await test_access.client(root, name, "use jobs")
+        await root.call(f"PUT /v1/roles/of-{name}", {"rights": ["use jobs"], "rate": 16})
+    endpoint = f"{api.host}:{api.port}"
+    put = ("jobs", "put", "t", *"x" * 101, "--endpoints", endpoint, "--timeout", "3s", "-o", "name")
+    async with Client(endpoint, token="ct_ann_secret", timeout_ms=3_000) as client:
+        jobs, (code, out, _) = await asyncio.gather(
+            client.tube("t").put_many(["x"] * 101),
+            finish(*put, environ={"COTERIE_ACCESS_TOKEN": "ct_bob_secret"}),
+        )
+    assert (len(jobs), code, len(out.split())) == (101, 0, 101)

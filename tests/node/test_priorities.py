@@ -107,11 +107,12 @@ def test_a_slow_disk_counts_more_than_the_priority(make: Make) -> None:
 
 
 @pytest.mark.long
-def test_failed_transfers_become_rare(make: Make) -> None:
+def test_failed_transfers_become_rare(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     nodes = with_priorities(make, b=1)
     lost = nodes.drop(lambda packet: isinstance(packet.message, TimeoutNow))
     nodes.run(7 * WAIT_S)
     assert (nodes.leader, len(lost.caught)) == ("a", 2)
+    assert caplog.text.count("leadership transfer failed") == 2
     nodes.session("a")
 
 

@@ -31,14 +31,14 @@ from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.refusals import BadRequest, GrantEnded, UpgradeNotFinished, Withdrawn
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
 from coterie.client.rpc.payloads import Default, Payload, failure_of, payload_in, payload_of
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
 from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, Definite, Indefinite, Refused
+from coterie.errors import CoterieError, Definite, Indefinite, RateLimited, Refused
 
 # Refusals that mean that the reservation has ended.
 RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
@@ -61,6 +61,7 @@ def _checked(letter: DeadLetter) -> DeadLetter:
 
 # After a cluster has refused the name of a worker, the client tries again after this time.
 UNNAMED_MS = 60_000
+FIRST_TOUCH_MS_MAX = 10_000
 
 
 class PutIncomplete(Indefinite):
@@ -76,10 +77,13 @@ class PutIncomplete(Indefinite):
 
     def __init__(self, results: list[JobPut | CoterieError]):
         failed = [at for at, each in enumerate(results) if isinstance(each, CoterieError)]
-        super().__init__(
-            f"{len(failed)} of {len(results)} jobs failed; the first is bodies[{failed[0]}]: "
-            f"{results[failed[0]]}"
+        first, error = failed[0], results[failed[0]]
+        # The jobs of a request that has failed as a whole share its error.
+        count = sum(each is error for each in results)
+        subject = (
+            f"the request for bodies[{first}:{first + count}]" if count > 1 else f"bodies[{first}]"
         )
+        super().__init__(f"{len(failed)} of {len(results)} jobs failed; first, {subject}: {error}")
         self.results = results
 
 
@@ -160,6 +164,8 @@ class Tube(BaseObject):
         """
         if isinstance(bodies, str | bytes | Mapping):
             raise TypeError(f"bodies: {type(bodies).__name__}; pass a list, or use put for one job")
+        if isinstance(keys, str):
+            raise TypeError("keys: str; pass a list with one key for each body")
         if keys is not None and len(keys) != len(bodies):
             raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
         put = self._put_request(priority, delay, ttr, dead_letter, at)
@@ -488,7 +494,13 @@ async def _put_all(connection: Connection, parts: list[list[dict[str, object]]])
     results: list[JobPut | CoterieError] = []
     for number, commands in enumerate(parts, 1):
         try:
-            response = await connection.call(operations.run_batch(commands=commands))
+            batch = operations.run_batch(commands=commands)
+            try:
+                response = await connection.call(batch)
+            except RateLimited:
+                if number == 1:
+                    raise
+                response = await connection.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
             results += [
                 each if isinstance(each, CoterieError) else msgspec.convert(each, JobPut)
                 for each in batches.results_of(response, len(commands))
@@ -552,8 +564,14 @@ async def reserve(
             connection, tubes, wait=f"{left_ms}ms", limit=limit, on_state=on_state, deletes=deletes
         )
     reserved = request.decode(response).jobs
+    leases: list[Lease | None] = [_lease(each.ttr_ms, response.first_sent_ms) for each in reserved]
+    now_ms = connection.clock()
     try:
-        leases = [await _lease_of(connection, each, response.first_sent_ms) for each in reserved]
+        # If the request has waited, it is unknown when a job was reserved. Renew it to be sure.
+        if due := [at for at, lease in enumerate(leases) if lease and now_ms >= lease.renew_at_ms]:
+            renewed = await asyncio.gather(*(_renewed(connection, reserved[at]) for at in due))
+            for at, lease in zip(due, renewed, strict=True):
+                leases[at] = lease
     except asyncio.CancelledError:
         connection.in_background(
             release_all(connection, [(each.job, each.token) for each in reserved])
@@ -566,19 +584,21 @@ async def reserve(
     ]
 
 
-async def _lease_of(connection: Connection, reserved: Reservation, sent_ms: int) -> Lease | None:
-    """Return the lease of a reservation, or None if the job may not be reserved any more."""
-    lease = Lease(reserved.ttr_ms, sent_ms=sent_ms, margin_ms_max=MARGIN_MS_MAX)
-    if connection.clock() >= lease.renew_at_ms:
-        # The request has waited, and it is unknown when the job was reserved. Renew it to be sure.
-        try:
-            renewal = await _touching(connection, reserved.job, reserved.token)(lease.interval_ms)
-        except CoterieError:
-            # It is released after its TTR. That is better than two workers with the same job.
-            return None
-        # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
-        lease = Lease(renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX)
-    return lease
+def _lease(ttl_ms: int, sent_ms: int) -> Lease:
+    return Lease(ttl_ms, sent_ms=sent_ms, margin_ms_max=MARGIN_MS_MAX)
+
+
+async def _renewed(connection: Connection, reserved: Reservation) -> Lease | None:
+    """Renew a reservation, and return its lease; None if the job may not be reserved any more."""
+    touch = _touching(connection, reserved.job, reserved.token)
+    try:
+        renewal = await touch(min(max(1_000, reserved.ttr_ms), FIRST_TOUCH_MS_MAX))
+    except CoterieError as error:
+        # It is released after its TTR. That is better than two workers with the same job.
+        LOG.warning("job %s is skipped: its reservation cannot be renewed: %s", reserved.job, error)
+        return None
+    # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
+    return _lease(renewal.expires_in_ms, renewal.sent_ms)
 
 
 async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from coterie.errors import CoterieError, NoLeader, Refused, Timeout
 from coterie.node.peers import Peers, Send
-from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed, ignore_reply
+from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
 from coterie.node.settings import Counters, NodeSettings
 from coterie.replication.engine import Engine
 from coterie.wire.frames import Status, TransferRequest, TransferResponse
@@ -158,11 +158,11 @@ class Transfers:
             fields = {"to": to, "sync_ms": int(self.sync_times.mean_s * 1000)}
             fields |= {"its_sync_ms": int(syncs_s[to] * 1000), "term": self._engine.term}
             logger.warning("slow disk: transferring leadership", extra=fields)
-            self._begin(to, ignore_reply)
+            self._begin(to, _log_failure)
         elif to := self._priorities.choose(self._preferred(voters, syncs_s), now):
             fields = {"to": to, "term": self._engine.term}
             logger.info("higher priority: transferring leadership", extra=fields)
-            self._begin(to, ignore_reply)
+            self._begin(to, _log_failure)
 
     def _preferred(
         self, voters: Mapping[str, Status], syncs_s: Mapping[str, float]
@@ -191,6 +191,11 @@ class Transfers:
                 on_reply(RequestFailed(_refusal(error)))
 
         self._engine.transfer(to, on_done)
+
+
+def _log_failure(reply: Reply) -> None:
+    if isinstance(reply, RequestFailed):
+        logger.warning("leadership transfer failed", extra={"reason": reply.error.detail})
 
 
 def _refusal(code: str) -> CoterieError:

@@ -42,7 +42,7 @@ from coterie.client.refusals import BatchRefused
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, new_key
 from coterie.client.rpc.retry import error_of
-from coterie.errors import CoterieError
+from coterie.errors import CoterieError, RateLimited
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -421,12 +421,19 @@ def _send_batches(client: BlockingClient, requests: Sequence[Request]) -> Iterat
     """Send the requests in atomic batches, each with the key of its first request."""
     sent = 0
     for commands in batches.split(requests):
-        batch = operations.run_batch(commands=commands, atomic=True)
+        batch = replace(
+            operations.run_batch(commands=commands, atomic=True), key=requests[sent].key
+        )
         try:
-            answers = client.call(replace(batch, key=requests[sent].key)).body["answers"]
+            try:
+                response = client.call(batch)
+            except RateLimited:
+                if not sent:
+                    raise
+                response = client.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
         except BatchRefused as error:
             raise error_of(error.refusal["status"], error.refusal, "") from None
-        yield from (each["body"] for each in answers)
+        yield from (each["body"] for each in response.body["answers"])
         sent += len(commands)
 
 

@@ -32,6 +32,8 @@ from coterie.api.schema.durations import roughly
 MARGIN_MS_MIN = 200
 # Without pushes, only a renewal tells the client that something it holds was taken away.
 RENEWAL_INTERVAL_MS_MAX = 5_000
+# A renewal has time to ask two nodes, each for twice the duration of the last response.
+_RESPONSE_TIMES = 4
 
 LeaseState: TypeAlias = Literal["held", "grace", "lost"]
 """`held`: normal. `grace`: not renewed for some time, so work should end. `lost`: work must have ended.
@@ -60,6 +62,8 @@ class Lease:
     Attributes:
         ends_ms: before this time, no other client can hold what the lease protects.
         renew_at_ms: when to send the next renewal.
+        timeout_ms: its time limit. It is short, so that a silent connection is replaced in time, but grows
+            while responses are slow.
         lost_reason: why the lease was lost before its time, or None.
     """
 
@@ -78,7 +82,8 @@ class Lease:
             self.margin_ms = min(self.margin_ms, margin_ms_max)
         if interval_ms is None:
             interval_ms = min((ttl_ms - 2 * self.margin_ms) // 4, RENEWAL_INTERVAL_MS_MAX)
-        self.interval_ms = max(20, interval_ms)
+        self.interval_ms = self.timeout_ms = max(20, interval_ms)
+        self._first_sent_ms = sent_ms
         self.ends_ms = self.renew_at_ms = sent_ms
         self.lost_reason: str | None = None
         self._refusal: str | None = None
@@ -120,11 +125,19 @@ class Lease:
             return self.grace_at_ms
         return self.lost_at_ms if now_ms < self.lost_at_ms else self.ends_ms
 
+    def received(self, now_ms: int) -> None:
+        """Note when the response that created the lease has arrived."""
+        self._allow(_RESPONSE_TIMES * (now_ms - self._first_sent_ms))
+
     def renewed(self, renewal: Renewal, now_ms: int) -> None:
         """Extend the lease, unless it was lost before the response arrived."""
         if self.state(now_ms) != "lost":
             self._refusal = None
             self._extend(renewal)
+            self._allow(_RESPONSE_TIMES * (now_ms - renewal.sent_ms))
+
+    def _allow(self, timeout_ms: int) -> None:
+        self.timeout_ms = max(self.interval_ms, min(timeout_ms, self.ttl_ms))
 
     def _extend(self, renewal: Renewal) -> None:
         # Responses may arrive out of order: an older one must not shorten the lease.
@@ -136,6 +149,11 @@ class Lease:
         """Schedule the next attempt soon. `refusal` is the reason that the cluster gave."""
         self._refusal = refusal or self._refusal
         self.renew_at_ms = now_ms + max(20, self.interval_ms // 8)
+
+    def renewal_timed_out(self, now_ms: int) -> None:
+        """Schedule the next attempt soon, with twice the time."""
+        self.renewal_failed(now_ms)
+        self._allow(2 * self.timeout_ms)
 
     def lose(self, reason: str) -> None:
         """End the lease now, because the cluster has ended it, or because its owner is gone."""

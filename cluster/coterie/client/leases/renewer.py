@@ -21,7 +21,7 @@ from coterie.api.schema.durations import roughly
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import CoterieError, LockLost, Refused, Timeout
 
 # The longest time between two checks: the loop's timers stand still while the machine is suspended, and
 # Python does not report the end of a thread.
@@ -208,7 +208,7 @@ class LeaseRenewer:
         """Renew the lease, and raise the errors of the renewal."""
         assert self._renew is not None, "it cannot be renewed"
         self.ensure_held()
-        self.lease.renewed(await self._renew(self.lease.interval_ms), self.clock())
+        self.lease.renewed(await self._renew(self.lease.timeout_ms), self.clock())
         self.check()
 
     @contextmanager
@@ -240,6 +240,7 @@ class LeaseRenewer:
 
     def start(self) -> None:
         """Start the timers."""
+        self.lease.received(self.clock())
         number = id(self)
         _ACTIVE[number] = weakref.ref(self, lambda _: _ACTIVE.pop(number, None))
         self.check()
@@ -330,7 +331,7 @@ class LeaseRenewer:
     async def _renew_once(self, renew: Renew) -> None:
         lease = self.lease
         try:
-            renewal = await renew(lease.interval_ms)
+            renewal = await renew(lease.timeout_ms)
         except Refused as error:
             if error.code in self._lost_codes:
                 self.was_refused = True
@@ -339,6 +340,8 @@ class LeaseRenewer:
                 lease.renewal_failed(self.clock(), error.detail)
         except ClientClosed as error:
             lease.lose(str(error))
+        except Timeout:
+            lease.renewal_timed_out(self.clock())
         except CoterieError:
             lease.renewal_failed(self.clock())
         except Exception as error:  # noqa: BLE001 - a bug must not end the renewals

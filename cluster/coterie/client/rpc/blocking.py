@@ -69,14 +69,17 @@ class BlockingClient:
         """Send the request of an operation as `call` does, and return its decoded response."""
         return request.decode(self.call(request))
 
-    def call(self, request: Request) -> Response:
+    def call(self, request: Request, *, timeout_ms: int | None = None) -> Response:
         """Send a request, and repeat it after failures if that is safe.
+
+        Args:
+            timeout_ms: instead of that of the client, for a request without a wait.
 
         Raises:
             CoterieError: see `coterie.errors`.
         """
         if not request.wait_ms:
-            return self._call(request, self._timeout_ms)
+            return self._call(request, timeout_ms or self._timeout_ms)
         polls = polls_of(request, now_ms)
         try:
             poll = next(polls)
