@@ -9,7 +9,7 @@ from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.jobs import KeepTubes, KickTube, PurgeTube, PutJob, ReserveJobs
 from coterie.api.schema.base import Command
-from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
+from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, RevokeSession
 from coterie.api.tasks import LeavePool, NewTask, PutTasks, Work
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
@@ -123,3 +123,13 @@ def test_keepalives_that_wait_for_a_round_are_limited_and_answered(make: Make) -
     assert len(asks) == 301
     nodes["b"].close()
     assert all(ask.error for ask in asks)
+
+
+def test_the_largest_entry_does_not_stop_the_leader(make: Make) -> None:
+    """Each of the three queues contributes as many bytes as it may."""
+    nodes = make()
+    nodes.elect("a")
+    commands = [KeepAliveMany(("x" * 100,) * 980)] * 12 + [PutJob("t", bytes(65_000))] * 18
+    asks = [nodes.submit("a", command) for command in (*commands, PutJob("t", bytes(1 << 20)))]
+    nodes.until(lambda: all(ask.is_over for ask in asks))
+    assert max(len(entry[0]) for entry in nodes["b"].engine.journal) > 2.9 * (1 << 20)

@@ -91,7 +91,10 @@ class Proposer:
         now: float,
     ) -> None:
         self.batcher = Batcher(
-            requests_max=settings.queue_requests_max, bytes_max=settings.queue_bytes_max
+            requests_max=settings.queue_requests_max,
+            bytes_max=settings.queue_bytes_max,
+            # An entry takes this from each of three queues. The rest is for the names of principals.
+            entry_bytes_max=settings.engine.append_bytes_max // 4,
         )
         self.pace = Pace()
         self._settings = settings

@@ -48,7 +48,8 @@ class EngineSettings:
     `election_min`, `election_max`: range of the random election timeout. `heartbeat`: maximum time
     between two appends of a leader. `check_quorum`: a leader without responses from a majority for
     this time steps down. `window`: number of uncommitted entries that a leader allows; `node/proposer.py`
-    has further limits. `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
+    has further limits. `payload_bytes_max`: the library would split an entry of `append_bytes_max`.
+    `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
     for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
     waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
     """
@@ -59,7 +60,7 @@ class EngineSettings:
     check_quorum: float = 0.9
     listen_first: float = 1.0
     window: int = 256
-    payload_bytes_max: int = 2 << 20
+    payload_bytes_max: int = (4 << 20) - 2
     append_bytes_max: int = 4 << 20
     append_window_bytes: int = 16 << 20
     apply_entries_max: int = 512

@@ -390,6 +390,9 @@ def _check_expiry(world: World) -> None:
     first = world.leader()
     before_ms = 0 if first is None or first.subject is None else _clock(first)
     world.run_until(world.now_us + SECOND)
+    if world.plan.priorities and world.leader() is None:
+        # A transfer to a higher priority needs no fault. It is much shorter than an election timeout.
+        world.run_until(world.now_us + 200 * MS, lambda: world.serving() is not None)
     leader = world.leader()
     if leader is None or leader.subject is None:
         raise Violation("works again after healing", "no leader, although there is no fault")
