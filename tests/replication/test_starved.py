@@ -96,8 +96,9 @@ def test_a_follower_that_is_always_late_is_there_when_it_is_needed(pause_s: floa
     stays about one delivery behind, and is part of the majority as soon as the other follower
     stops.
     """
+    # The window limits the rate: the state of this group grows with each entry, and must not outgrow the transfer.
     settings = EngineSettings(
-        snapshot_entries=20, snapshot_chunk_bytes=1_000, snapshot_window_bytes=4_000
+        window=1, snapshot_entries=20, snapshot_chunk_bytes=1_000, snapshot_window_bytes=4_000
     )
     with starved(settings=settings) as group:
         leader = group.elect("a")

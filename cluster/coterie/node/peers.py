@@ -215,11 +215,9 @@ class Peers:
     def echoes_ms(self, now: float) -> dict[str, int]:
         """Return the echoes for the status of this node."""
         return {
-            peer: status.sent_ms + int((now - received.status_at) * 1000)
-            for peer, received in self._received.items()
-            if peer in self._connected
-            and (status := received.status) is not None
-            and status.sent_ms is not None
+            peer: status.sent_ms + int((now - self._received[peer].status_at) * 1000)
+            for peer in sorted(self._connected)
+            if (status := self._received[peer].status) is not None and status.sent_ms is not None
         }
 
     def longest_round_trip_ms(self, among: Collection[str]) -> int | None:
@@ -231,7 +229,7 @@ class Peers:
         """Return the status of each connected peer that has reported recently."""
         return {
             peer: received.status
-            for peer, received in self._received.items()
+            for peer, received in sorted(self._received.items())
             if received.status is not None
             and peer in self._connected
             and now - received.status_at < 2 * self._fresh_for
