@@ -34,7 +34,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         machine: see `figures.machine`.
-        variations: the options that change what is measured, such as `--delay`.
+        variations: the options that change the conditions of a measurement, such as `--delay`.
         text: its report in Markdown, without the ratios.
         values: all single measurements.
     """

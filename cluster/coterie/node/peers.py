@@ -16,7 +16,7 @@ Send = Callable[[str, PeerMessage], None]
 ROUND_TRIP_MARGIN_MS: Final = 50
 """The timeouts also suit a round trip that is longer than the setting by this much."""
 
-# The shortest of so many round trips counts, because the others include the time in queues.
+# Number of recent round trips to keep. The shortest one counts, because the others include time in queues.
 _ROUND_TRIPS_KEPT: Final = 10
 
 

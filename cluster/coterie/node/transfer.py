@@ -29,7 +29,7 @@ disk would have to be slower by the same factor."""
 _INTERVAL_S_MAX: Final = 1.0
 
 PRIORITY_DOUBLINGS_MAX: Final = 6
-"""So often the wait for a voter with a higher priority doubles: from 10 s to about 10 minutes."""
+"""Maximum number of times that the wait for a preferred voter doubles: from 10 s to about 10 minutes."""
 PRIORITY_FORGET_S: Final = 1_800.0
 """After this time without a transfer to that voter, the wait is short again."""
 

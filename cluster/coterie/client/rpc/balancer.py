@@ -20,7 +20,7 @@ MEASURE_S: Final = 1.0
 BUSY_REQUESTS: Final = 1_000
 """A node that has fewer requests of other clients keeps its clients."""
 FARTHER_MS_MAX: Final = 20
-"""A client does not move to a node that responds so much later, as in another region."""
+"""Maximum extra response time of the node that a client moves to. It keeps clients in their region."""
 
 # Two loads are even if a smaller share of the clients would have to move.
 _SHARE_MIN: Final = 0.1

@@ -50,7 +50,7 @@ class Router(Generic[T]):
     def find_plain(self, method: str, path: str) -> tuple[T, dict[str, str]] | None:
         """Return the handler and the decoded name of a usual path, such as /v1/locks/orders%2F1/acquire.
 
-        This takes a quarter of the time of `find` and a `PathReader`. For all other paths, it returns None.
+        This is faster than `find` with a `PathReader`. For all other paths, it returns None.
         """
         segments = path.split("/")
         if len(segments) <= _NAME_AT:
